@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # Sourced by the scripts that compare with a release, from the repository root.
 
-# The released commits, oldest first.
+# The last release, from which programs and running clusters are upgraded.
 # shellcheck disable=SC2034
-releases=(3f9d942 d040c65 d43f2b59 56e57234 1c62af84 8ba380b0)
+last_release=8ba380b0
 
 # Usage: extract_release COMMIT
 # Sets release_dir, and extracts the source from git history into $release_dir/source, once.

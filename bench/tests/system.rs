@@ -2,12 +2,6 @@
 
 use std::process::Command;
 
-/// See `engine/docs/COMPATIBILITY.md`.
-#[test]
-fn released_command_lines_parse() {
-    test_support::release::assert_command_lines_parse(env!("CARGO_BIN_EXE_bench"));
-}
-
 /// A wrong reply, or a measurement without operations, would fail the program.
 #[test]
 fn ycsb_gets_right_replies_to_reads_writes_and_scans() {

@@ -147,8 +147,9 @@ pub use shard::bare;
 pub use telemetry::counter::Counter;
 pub use telemetry::events::{Event, EventStream, Events, NodeEvent};
 pub use telemetry::histogram::{Durations, Histogram};
-pub use telemetry::metrics::leases::LeaseMetrics;
-pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
+pub use telemetry::metrics::{
+    LeaseMetrics, MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages,
+};
 pub use telemetry::transfers::{SnapshotTransfer, TransferPhase};
 pub use wal::OnCorruption;
 pub use wal::scrub::ScrubConfig;
@@ -173,15 +174,3 @@ struct Restoring;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/engine/SPLITTING.md")]
 struct Splitting;
-
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use self::{
-    AdminError as AdminRefusal, OfflineError as RemainsError, OfflineNode as Remains,
-    OfflineReplica as ReplicaRemains, PeerMetrics as LaneMetrics, PeerMetricsTable as LaneTable,
-    ProtocolContext as Door,
-};
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use wal::OnDamage;

@@ -86,7 +86,7 @@ pub struct FrameHeader {
 impl FrameHeader {
     /// The size of the whole frame, in bytes.
     #[must_use]
-    pub const fn frame_bytes(&self) -> usize {
+    pub(crate) const fn frame_bytes(&self) -> usize {
         FRAME_HEADER_BYTES + self.body_bytes as usize
     }
 

@@ -48,7 +48,7 @@ impl Hello {
 
     /// Returns the busy notice of the process that sends this hello. Send it with [`inquire`].
     #[must_use]
-    pub const fn busy_notice(&self) -> Self {
+    pub(crate) const fn busy_notice(&self) -> Self {
         let inquiry = Self::inquiry(self.cluster_id, self.node);
         Self { incarnation: self.incarnation, features: BUSY, ..inquiry }
     }

@@ -24,9 +24,8 @@ pub struct WalConfig {
     pub store: u128,
     /// Size of new segments in bytes, a multiple of 4096 from 64 KiB to 128 MiB. Default: 64 MiB.
     pub segment_bytes: u64,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub on_damage: OnCorruption,
+    /// How to handle corruption found on open. Default: [`OnCorruption::Fail`].
+    pub on_corruption: OnCorruption,
     /// Soft limit on total segment bytes. Above it, the segments with the least live data are
     /// compacted at the rate the WAL is written; appends are not rejected. Default: no limit.
     pub space_bytes_max: u64,
@@ -45,11 +44,6 @@ pub struct WalConfig {
 }
 
 impl WalConfig {
-    crate::renamed_fields! {
-        /// How to handle corruption found on open. Default: [`OnCorruption::Fail`].
-        on_damage as on_corruption, with_on_corruption: OnCorruption;
-    }
-
     /// Returns the default settings for `dir`.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
@@ -58,7 +52,7 @@ impl WalConfig {
             core: 0,
             store: 0,
             segment_bytes: 64 << 20,
-            on_damage: OnCorruption::Fail,
+            on_corruption: OnCorruption::Fail,
             space_bytes_max: u64::MAX,
             // Many disks accept at most 254 pages per request, and split a larger write in two.
             batch_bytes_max: 960 << 10,

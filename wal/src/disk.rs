@@ -172,9 +172,9 @@ impl SegmentDir {
         &mut self,
         store: u128,
         core: u32,
-        on_damage: OnCorruption,
+        on_corruption: OnCorruption,
     ) -> Result<(Survey, Vec<LostEntry>), OpenError> {
-        let found = match on_damage {
+        let found = match on_corruption {
             OnCorruption::Fail => recover(self, store, core).map(|survey| (survey, Vec::new())),
             OnCorruption::Isolate => recover_isolating(self, store, core),
         };

@@ -22,11 +22,6 @@ pub(crate) use group::Restored;
 pub use usage::Live;
 use usage::Usage;
 
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use IndexError as Misfit;
-
 /// The indexes of more groups are unlikely to stay in the CPU cache.
 const CACHED_GROUPS: usize = 256;
 /// The number of groups that are loaded into the CPU cache together.

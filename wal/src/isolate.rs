@@ -16,11 +16,6 @@ use crate::record::{BLOCK_BYTES, RECORD_HEADER_BYTES, RecordHeader, whole_blocks
 use crate::recover::{Medium, Survey, recover};
 use crate::segment::SEGMENT_BYTES_MAX;
 
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use OnCorruption as OnDamage;
-
 #[cfg(test)]
 mod tests;
 

@@ -71,8 +71,6 @@
 //! - **A missing segment is detected.** No batch is acknowledged before its segment is recorded in
 //!   the file `NEWEST`, unless the disk has no space for that.
 
-#[doc(hidden)]
-pub mod alias;
 mod arena;
 pub mod batch;
 pub mod blocking;
@@ -122,8 +120,3 @@ pub use reader::LogReader;
 pub use recover::TornTail;
 pub use storage::{SnapshotTable, WalStorage};
 pub use uring::Wal;
-
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use isolate::OnCorruption as OnDamage;

@@ -6,7 +6,6 @@
 //! is a torn write, unless later data proves that it was durable: the header of a following
 //! segment, or a later batch whose `durable_seq` covers it.
 
-use crate::alias::forward;
 use crate::arena::Blocks;
 use crate::error::OpenError;
 use crate::index::LogIndex;
@@ -47,7 +46,7 @@ pub trait Medium {
     /// Hints that these segments are read next, each from its start up to the given length, in
     /// chunks of [`READ_BYTES`]. The medium may read ahead.
     fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {
-        self.expect(segments);
+        let _ = segments;
     }
 
     /// Reads without a copy, if these `len` bytes were read ahead: exchanges `buffer` for one that
@@ -67,12 +66,6 @@ pub trait Medium {
     /// unknown. Recovery fails if the WAL ends in an earlier segment.
     fn newest_segment(&mut self) -> SegmentId {
         SegmentId(0)
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn expect(&mut self, segments: &[(SegmentId, u64)]) {
-        forward(self, || self.read_ahead(segments));
     }
 }
 

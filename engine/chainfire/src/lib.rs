@@ -120,8 +120,3 @@ pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term}
 #[cfg(feature = "server")]
 pub use server::Server;
 pub use wal::scrub::ScrubConfig;
-
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use node::{BootstrapError as FoundError, OnWalCorruption as OnLogDamage, found};

@@ -34,12 +34,11 @@ const CONFIG_KEYS: [&str; 12] = [
     "client_tls",
 ];
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 15] = [
     "node_from_hostname",
     "listen_peer",
     "listen_client",
     "on_wal_corruption",
-    "on_log_damage",
     "auto_compaction_seconds",
     "auto_compaction_revisions",
     "scrub_bytes_per_second",
@@ -58,10 +57,8 @@ const KEYS: [&str; 16] = [
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServerOptions {
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[serde(rename = "on_wal_corruption", alias = "on_log_damage")]
-    pub on_log_damage: OnWalCorruption,
+    /// The response to corruption found at startup. Default: [`OnWalCorruption::Fail`].
+    pub on_wal_corruption: OnWalCorruption,
     /// Compacts history that is older than this many seconds. Default: off.
     #[serde(deserialize_with = "optional_number")]
     pub auto_compaction_seconds: Option<NonZeroU64>,
@@ -115,11 +112,6 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
-    wal::renamed_fields! {
-        /// The response to corruption found at startup. Default: [`OnWalCorruption::Fail`].
-        on_log_damage as on_wal_corruption, with_on_wal_corruption: OnWalCorruption;
-    }
-
     /// Reads the options from a configuration file, which [`Config::read`] also accepts.
     ///
     /// # Errors
@@ -146,8 +138,8 @@ impl ServerOptions {
             self.scrub_interval_seconds.map(|seconds| Duration::from_secs(seconds.get()));
         let rate = self.scrub_bytes_per_second.unwrap_or(default.bytes_per_second);
         let scrub = ScrubConfig::new(rate, interval.unwrap_or(default.interval));
-        let Self { on_log_damage, bootstrap_with_majority, .. } = *self;
-        NodeOptions { on_log_damage, scrub, bootstrap_with_majority, ..NodeOptions::default() }
+        let Self { on_wal_corruption, bootstrap_with_majority, .. } = *self;
+        NodeOptions { on_wal_corruption, scrub, bootstrap_with_majority, ..NodeOptions::default() }
     }
 }
 
@@ -208,26 +200,12 @@ mod tests {
     #[test]
     fn example_repairs_and_invalid_options_are_located() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("node.example.toml");
-        assert_eq!(ServerOptions::read(&path).unwrap().on_log_damage, OnWalCorruption::Repair);
-        for line in ["on_log_damage = 'drop'", "auto_compaction_seconds = 0", "unknown = 1"] {
+        assert_eq!(ServerOptions::read(&path).unwrap().on_wal_corruption, OnWalCorruption::Repair);
+        for line in ["on_wal_corruption = 'drop'", "auto_compaction_seconds = 0", "unknown = 1"] {
             let text = format!("cluster = 'a'\n{line}\ndata = 'b'\nnodes = []");
             let error = parse_config(&text).unwrap_err().to_string();
             assert!(error.contains("line 2"), "{error}");
         }
-    }
-
-    #[test]
-    fn on_wal_corruption_has_an_alias_and_may_be_set_once() {
-        let parse =
-            |keys: &str| parse_config(&format!("cluster = 'a'\ndata = 'b'\nnodes = []\n{keys}"));
-        let lines = ["on_wal_corruption = 'repair'", "on_log_damage = 'repair'"];
-        for line in lines {
-            parse(line).unwrap();
-            let options: ServerOptions = toml::from_str(line).unwrap();
-            assert_eq!(options.node().on_wal_corruption(), OnWalCorruption::Repair);
-        }
-        let error = parse(&lines.join("\n")).unwrap_err();
-        assert_eq!(error.message(), "duplicate field `on_wal_corruption`");
     }
 
     #[test]

@@ -12,8 +12,6 @@ pub(crate) const FIRST_HOME: GroupId = GroupId(1);
 /// slots of that number. This one is above every initial group, and splits skip it. It is no higher
 /// because a shard's table of replicas is indexed by number.
 pub(crate) const SECOND_HOME: GroupId = GroupId(20_000);
-/// The command version that introduced the register.
-pub(crate) const AUTOPILOT_VERSION: u8 = 4;
 
 /// Whether a group has one of the two numbers that may hold the register.
 pub(crate) fn may_be_home(group: GroupId) -> bool {

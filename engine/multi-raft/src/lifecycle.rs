@@ -67,22 +67,10 @@ impl<S: Storage> MultiRaft<S> {
         })
     }
 
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub fn succeed(&mut self, group: GroupId, known: Option<LogId>) -> Result<(), UnknownGroup> {
-        self.set_predecessor(group, known)
-    }
-
     /// Adds a tombstone recovered at startup, or one for a group with no local replica. Only the
     /// latest generation of each group number is kept.
     pub fn add_tombstone(&mut self, tombstone: Tombstone) {
         self.tombstones.add(tombstone);
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub fn bury(&mut self, tombstone: Tombstone) {
-        self.add_tombstone(tombstone);
     }
 
     /// Returns the tombstone for the number of `group`, which may be of another generation.

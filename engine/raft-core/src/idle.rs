@@ -53,12 +53,6 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub fn relax(&mut self) {
-        self.shrink_to_fit();
-    }
-
     /// Whether the whole log is durable, committed and applied, with no work in flight and no
     /// pending output.
     pub(crate) fn is_idle(&self) -> bool {

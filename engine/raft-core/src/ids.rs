@@ -59,9 +59,6 @@ impl GroupId {
     pub const NUMBER_MAX: u64 = (1 << Self::NUMBER_BITS) - 1;
     /// The highest generation.
     pub const GENERATION_MAX: u64 = u64::MAX >> Self::NUMBER_BITS;
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub const LIFE_MAX: u64 = Self::GENERATION_MAX;
 
     /// Returns the group number, which determines placement and is shown to operators.
     #[must_use]
@@ -75,13 +72,6 @@ impl GroupId {
         self.0 >> Self::NUMBER_BITS
     }
 
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[must_use]
-    pub const fn life(self) -> u64 {
-        self.generation()
-    }
-
     /// Returns the ID with the same number and the next generation, or `None` at
     /// [`Self::GENERATION_MAX`].
     #[must_use]
@@ -91,13 +81,6 @@ impl GroupId {
         } else {
             None
         }
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[must_use]
-    pub const fn reborn(self) -> Option<Self> {
-        self.next_generation()
     }
 }
 

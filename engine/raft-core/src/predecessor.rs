@@ -29,12 +29,6 @@ impl<S: Storage> RaftCore<S> {
         self.predecessor = predecessor;
     }
 
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub fn succeed(&mut self, predecessor: LogId) {
-        self.set_predecessor(predecessor);
-    }
-
     /// Returns the value to pass to a successor's [`RaftCore::set_predecessor`]: an upper bound on
     /// the entries this replica and its predecessors acknowledged. For a stopped replica, which may
     /// have lost entries, this is the end of its current term.
@@ -61,12 +55,6 @@ impl<S: Storage> RaftCore<S> {
             let has_bootstrapped = self.vote.is_some_and(|vote| self.is_bootstrap_vote(vote));
             self.predecessor = if has_bootstrapped { BOOTSTRAPPED } else { UNKNOWN };
         }
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub fn doubt(&mut self) {
-        self.mark_log_maybe_lost();
     }
 
     /// Whether a vote in an election among empty logs shows that the group is new. A self-vote does

@@ -144,13 +144,6 @@ impl SnapshotMeta {
             && self.conf.is_valid()
             && !self.conf.voters.is_empty()
     }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[must_use]
-    pub fn is_sound(&self) -> bool {
-        self.is_valid()
-    }
 }
 
 /// Why entries cannot be read.

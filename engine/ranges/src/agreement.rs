@@ -1,29 +1,28 @@
-//! What the nodes agree on: the time, and the newest entry format that all of them can apply.
+//! The time on which the nodes agree.
 //!
-//! Every second, each node *reports* its wall clock and its newest format in a read of the home
-//! group. The leader keeps the recent reports in memory, and replies with their [`Summary`].
+//! Every second, each node *reports* its wall clock in a read of the home group. The leader keeps
+//! the recent reports in memory, and replies with their [`Summary`].
 //!
-//! # Invariants
-//! - The *agreed time* was that of a majority of the nodes' clocks. It advances by the monotonic
-//!   clock until the next summary that has a majority.
-//! - A node writes a format only after all nodes have reported it at once. It never goes back.
+//! # Invariant
+//! The *agreed time* was that of a majority of the nodes' clocks. It advances by the monotonic
+//! clock until the next summary that has a majority.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use engine::{NodeView, Op, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::plant::Plant;
 use crate::sync::lock;
-use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT, Query, Report};
+use crate::wire::{self, BATCH_FORMAT, Query, Report};
 
 const REPORT_INTERVAL_MS: u64 = 1000;
-/// The interval while writes wait for the format.
+/// The interval until a node has an agreed time, which it needs for IDs and timers.
 const PROMPT_INTERVAL_MS: u64 = 20;
-/// After the first summary, writes wait this long for the other nodes' reports.
-const FORMAT_WAIT_MS: u64 = 500;
+/// It lasts this long after the first reply.
+const PROMPT_MS: u64 = 500;
 /// An older report or summary is ignored.
 const AGE_MS_MAX: u64 = 3000;
 /// Clocks agree if they differ by at most this. It includes the age of their reports.
@@ -40,6 +39,7 @@ const WARNING_INTERVAL_MS: u64 = 600_000;
 pub(crate) struct Summary {
     /// `None` if no majority agrees.
     unix_ms: Option<u64>,
+    /// Release 0.1.4 writes this format from then on.
     entry_format: u8,
     /// The time that a majority of the clocks has reached. It counts only with `unix_ms`.
     reached_ms: u64,
@@ -58,20 +58,18 @@ impl Reports {
     fn summarize(&self) -> Summary {
         let is_recent = |(_, at_ms): &&(Report, u64)| self.now_ms - at_ms <= AGE_MS_MAX;
         let recent = self.by_node.values().flatten().filter(is_recent).map(|(report, _)| report);
-        let mut clocks = Vec::from_iter(recent.clone().map(|report| report.unix_ms));
+        let mut clocks = Vec::from_iter(recent.map(|report| report.unix_ms));
         clocks.sort_unstable();
         let majority = self.by_node.len() / 2 + 1;
         let agrees = |clocks: &&[u64]| clocks[majority - 1] - clocks[0] <= TOLERANCE_MS;
-        let is_complete = clocks.len() == self.by_node.len();
         let aged = |(report, at_ms): &(Report, u64)| report.unix_ms + (self.now_ms - at_ms);
         let mut current =
             Vec::from_iter(self.by_node.values().flatten().filter(is_recent).map(aged));
         current.sort_unstable();
-        let lowest_format = recent.map(|report| report.entry_format).min();
         Summary {
             // Reports age, so the highest is the best estimate.
             unix_ms: clocks.windows(majority).rfind(agrees).map(|clocks| clocks[majority - 1]),
-            entry_format: lowest_format.filter(|_| is_complete).unwrap_or(FORMAT),
+            entry_format: BATCH_FORMAT,
             reached_ms: current.into_iter().nth_back(majority - 1).unwrap_or(0),
         }
     }
@@ -85,8 +83,6 @@ pub(crate) struct Agreement {
     offset_ms: AtomicU64,
     /// Likewise, for the time that a majority has reached.
     reached_offset_ms: AtomicU64,
-    entry_format: AtomicU8,
-    has_waited_for_format: AtomicBool,
     reports: Mutex<Reports>,
 }
 
@@ -110,30 +106,11 @@ impl Agreement {
         Some(if is_close || Plant::OwnClockInLog.is_enabled() { unix_ms } else { reached_ms })
     }
 
-    /// Returns the format in which to write entries.
-    pub(crate) fn entry_format(&self) -> u8 {
-        self.entry_format.load(SeqCst).clamp(FORMAT, NEWEST_ENTRY_FORMAT)
-    }
-
-    /// Records that all nodes can apply `format`.
-    pub(crate) fn raise_entry_format(&self, format: u8) {
-        if format > self.entry_format() {
-            self.entry_format.fetch_max(format, SeqCst);
-        }
-    }
-
-    /// Returns whether writes must wait, so that a new cluster uses the newest format from its
-    /// first entry on.
-    pub(crate) fn awaits_format(&self) -> bool {
-        self.entry_format() < NEWEST_ENTRY_FORMAT && !self.has_waited_for_format.load(SeqCst)
-    }
-
     /// Takes a report, as the leader of the home group.
     pub(crate) fn receive(&self, report: Report) -> Summary {
         let reports = &mut *lock(&self.reports);
         reports.by_node.entry(report.node).and_modify(|it| *it = Some((report, reports.now_ms)));
-        let summary = reports.summarize();
-        Summary { entry_format: summary.entry_format.max(self.entry_format()), ..summary }
+        reports.summarize()
     }
 
     fn set_members(&self, members: &[u64], now_ms: u64) {
@@ -151,7 +128,7 @@ pub(crate) struct Reporter {
     /// When the report in flight was sent.
     sent_ms: Option<u64>,
     outcome: Option<Outcome>,
-    format_deadline_ms: Option<u64>,
+    prompt_until_ms: Option<u64>,
     is_clock_wrong: bool,
     next_warning_ms: Option<u64>,
 }
@@ -168,17 +145,15 @@ impl Reporter {
     ) -> Option<Op> {
         agreement.set_members(&Vec::from_iter(view.nodes().iter().map(|it| it.id.0)), now_ms);
         if let Some(outcome) = self.outcome.take() {
-            // A leader of 0.1.3 replies with nothing.
             self.learn(agreement, outcome.ok().and_then(|reply| wire::decode(&reply)), now_ms);
             self.log_clock(agreement.time(now_ms, unix_ms).unwrap_or(unix_ms), unix_ms);
         }
-        self.check_format_deadline(agreement, now_ms);
         self.warn_without_time(agreement.time(now_ms, unix_ms).is_some(), now_ms);
         if self.next_deadline_ms()? > now_ms {
             return None;
         }
         self.sent_ms = Some(now_ms);
-        let report = Report { node: view.node().0, unix_ms, entry_format: NEWEST_ENTRY_FORMAT };
+        let report = Report { node: view.node().0, unix_ms, entry_format: BATCH_FORMAT };
         Some(Op::Read(Query::Report(report).encode()))
     }
 
@@ -194,25 +169,15 @@ impl Reporter {
 
     fn learn(&mut self, agreement: &Agreement, summary: Option<Summary>, now_ms: u64) {
         let is_recent = self.sent_ms.take().is_some_and(|at_ms| now_ms <= at_ms + AGE_MS_MAX);
-        if let Some(Summary { unix_ms, entry_format, reached_ms }) = summary {
-            agreement.raise_entry_format(entry_format);
-            if let Some(unix_ms) = unix_ms.filter(|_| is_recent) {
-                agreement.offset_ms.store(unix_ms.wrapping_sub(now_ms), SeqCst);
-                agreement.reached_offset_ms.store(reached_ms.wrapping_sub(now_ms), SeqCst);
-                agreement.has_time.store(true, SeqCst);
-            }
+        if is_recent && let Some(Summary { unix_ms: Some(unix_ms), reached_ms, .. }) = summary {
+            agreement.offset_ms.store(unix_ms.wrapping_sub(now_ms), SeqCst);
+            agreement.reached_offset_ms.store(reached_ms.wrapping_sub(now_ms), SeqCst);
+            agreement.has_time.store(true, SeqCst);
         }
-        self.format_deadline_ms.get_or_insert(now_ms + FORMAT_WAIT_MS);
-        self.check_format_deadline(agreement, now_ms);
-        let is_urgent = agreement.awaits_format();
+        let is_early = now_ms < *self.prompt_until_ms.get_or_insert(now_ms + PROMPT_MS);
+        let is_urgent = is_early && !agreement.has_time.load(SeqCst);
         self.next_report_ms =
             now_ms + if is_urgent { PROMPT_INTERVAL_MS } else { REPORT_INTERVAL_MS };
-    }
-
-    fn check_format_deadline(&self, agreement: &Agreement, now_ms: u64) {
-        if self.format_deadline_ms.is_some_and(|at_ms| now_ms >= at_ms) {
-            agreement.has_waited_for_format.store(true, SeqCst);
-        }
     }
 
     fn warn_without_time(&mut self, has_time: bool, now_ms: u64) {
@@ -220,7 +185,7 @@ impl Reporter {
             self.next_warning_ms = Some(now_ms + WARNING_INTERVAL_MS);
             tracing::warn!(
                 "no majority of the nodes agrees on the time, so request IDs do not expire and \
-                 their receipts use disk space; check NTP, or finish the upgrade"
+                 their receipts use disk space; check NTP"
             );
         }
     }
@@ -255,24 +220,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_sets_the_time_and_only_all_nodes_the_format() {
-        for (nodes, clocks, unix_ms, entry_format) in [
-            (1, &[7][..], Some(7), 2),
-            (2, &[DAY_MS, 7], None, 2),
-            (3, &[7], None, 1),
-            (3, &[7, 900], Some(900), 1),
-            (3, &[7, DAY_MS, 900], Some(900), 2),
-            (3, &[DAY_MS, 7, DAY_MS], Some(DAY_MS), 2),
-            (5, &[DAY_MS, DAY_MS, 7, 7], None, 1),
+    fn only_a_majority_sets_the_time() {
+        for (nodes, clocks, unix_ms) in [
+            (1, &[7][..], Some(7)),
+            (2, &[DAY_MS, 7], None),
+            (3, &[7], None),
+            (3, &[7, 900], Some(900)),
+            (3, &[7, DAY_MS, 900], Some(900)),
+            (3, &[DAY_MS, 7, DAY_MS], Some(DAY_MS)),
+            (5, &[DAY_MS, DAY_MS, 7, 7], None),
             // The last one is no member.
-            (2, &[DAY_MS, 7, 7], None, 2),
+            (2, &[DAY_MS, 7, 7], None),
         ] {
-            let (_, summary) = leader(nodes, clocks);
-            assert_eq!(
-                (summary.unix_ms, summary.entry_format),
-                (unix_ms, entry_format),
-                "{clocks:?}"
-            );
+            assert_eq!(leader(nodes, clocks).1.unix_ms, unix_ms, "{clocks:?}");
         }
     }
 
@@ -281,7 +241,7 @@ mod tests {
         let (leader, summary) = leader(3, &[7, 7, 7]);
         leader.set_members(&[1, 2, 3], AGE_MS_MAX + 1);
         let later = leader.receive(Report { node: 1, unix_ms: 8, entry_format: 2 });
-        assert_eq!(later, Summary { unix_ms: None, entry_format: 1, reached_ms: 0 });
+        assert_eq!(later, Summary { unix_ms: None, entry_format: 3, reached_ms: 0 });
 
         let mut reporter = Reporter { sent_ms: Some(0), ..Reporter::default() };
         reporter.learn(&leader, Some(summary), AGE_MS_MAX + 1);

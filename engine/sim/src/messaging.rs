@@ -94,7 +94,7 @@ impl MessagingPlan {
         if self.low_limits {
             config.limits.requests = 32;
             config.limits.parked_bytes = 4096;
-            config.limits.answer_bytes = 4096;
+            config.limits.read_reply_bytes = 4096;
             config.limits.group_uncommitted_bytes = config.entry_bytes_max;
         }
     }

@@ -52,9 +52,9 @@ pub struct EngineConfig {
     pub pin: bool,
     /// How WAL writes are made durable. Default: [`LogSync::Auto`].
     pub log_sync: LogSync,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub on_log_damage: OnCorruption,
+    /// The action at startup if WAL corruption affects acknowledged data. Default:
+    /// [`OnCorruption::Fail`].
+    pub on_wal_corruption: OnCorruption,
     /// The size of a WAL segment file, in bytes; a multiple of 4096. Default: 64 MiB.
     pub segment_bytes: u64,
     /// Soft limit on the WAL size of a shard, in bytes. Above it, live entries are compacted as
@@ -108,9 +108,9 @@ pub struct EngineConfig {
     pub client_port_per_shard: bool,
     /// TLS files for client connections. Default: plaintext.
     pub client_tls: Option<ClientTlsFiles>,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub client_farewell: &'static [u8],
+    /// The reply sent to a plaintext client that is refused because of [`Limits::connections`],
+    /// encoded in the client protocol. Default: empty.
+    pub max_clients_reply: &'static [u8],
 }
 
 /// A promise outlasts its lease although its clock runs twice as fast and its first tick is
@@ -120,15 +120,6 @@ pub(crate) const fn promise_ticks(lease_ticks: u64) -> u64 {
 }
 
 impl EngineConfig {
-    wal::renamed_fields! {
-        /// The action at startup if WAL corruption affects acknowledged data. Default:
-        /// [`OnCorruption::Fail`].
-        on_log_damage as on_wal_corruption, with_on_wal_corruption: OnCorruption;
-        /// The reply sent to a plaintext client that is refused because of [`Limits::connections`],
-        /// encoded in the client protocol. Default: empty.
-        client_farewell as max_clients_reply, with_max_clients_reply: &'static [u8];
-    }
-
     /// Loads the configuration of peer connections. `is_optional` applies to `tls`.
     pub(crate) fn peer_tls(&self, is_optional: bool) -> Result<Option<Tls>, TlsError> {
         let certificates = self.tls.as_ref().map(|files| files.load_as(self.node)).transpose()?;
@@ -170,7 +161,7 @@ impl EngineConfig {
             shards: 1,
             pin: true,
             log_sync: LogSync::Auto,
-            on_log_damage: OnCorruption::Fail,
+            on_wal_corruption: OnCorruption::Fail,
             segment_bytes: 64 << 20,
             log_space_bytes_max: u64::MAX,
             snapshot_log_bytes: 64 << 20,
@@ -189,7 +180,7 @@ impl EngineConfig {
             insecure_peers: false,
             client_port_per_shard: false,
             client_tls: None,
-            client_farewell: b"",
+            max_clients_reply: b"",
         }
     }
 

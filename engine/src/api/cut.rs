@@ -61,9 +61,6 @@ pub(crate) fn is_address(group: GroupId) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CutError {
-    /// This node runs a version without cuts. Retrying does not help.
-    #[error("node {0} runs an older version that does not support consistent cuts; upgrade it")]
-    Unsupported(NodeId),
     /// No leader of this group was confirmed by a quorum.
     #[error("group {0} has no leader with a quorum")]
     NoLeader(GroupId),
@@ -278,7 +275,6 @@ impl Cut {
         let [status, argument] = take_words(&mut reply).ok_or_else(malformed)?;
         Err(match status {
             0 => return Self::decode(argument, reply).ok_or_else(malformed),
-            1 => CutError::Unsupported(NodeId(argument)),
             2 => CutError::NoLeader(GroupId(argument)),
             3 => CutError::Unsettled(GroupId(argument)),
             4 => CutError::TimedOut(NodeId(argument)),
@@ -305,7 +301,6 @@ impl Cut {
     pub(crate) fn encode(result: &Result<Self, CutError>) -> Bytes {
         let cut = match result {
             Ok(cut) => cut,
-            Err(CutError::Unsupported(node)) => return encode([1, node.0]),
             Err(CutError::NoLeader(group)) => return encode([2, group.0]),
             Err(CutError::Unsettled(group)) => return encode([3, group.0]),
             Err(CutError::TimedOut(node)) => return encode([4, node.0]),

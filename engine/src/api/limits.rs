@@ -21,39 +21,45 @@ pub struct Limits {
     /// accepted. This bounds the data that one client queues ahead of others in the WAL and on peer
     /// connections. Multiplied by 8 like `connection_requests`. Default: 64 KiB.
     pub connection_bytes: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub flood_bytes_per_second: u64,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub door_requests: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub door_bytes: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub door_input_bytes: usize,
+    /// The rate shared by throttled connections, in bytes per second: at least 1 MiB, or 0 for
+    /// no throttling. A connection is throttled if it has over 1 MiB of commands queued while
+    /// interactive clients use the node. A write costs its size plus 384 bytes, a read its size
+    /// plus 64, and a reply an eighth of its size. Default: 16 MiB/s.
+    pub throttle_bytes_per_second: u64,
+    /// Requests in flight over all client connections; further requests stay in their sockets.
+    /// A connection with none in flight may still submit one. Default: 4096.
+    pub client_requests: usize,
+    /// Request bytes in flight over all client connections; the request that crosses the limit
+    /// is still accepted. Default: 2 MiB.
+    pub client_bytes: usize,
+    /// Bytes of partially received commands over all client connections. Above it, a client
+    /// that adds to a partial command of over 64 KiB is disconnected. [Large
+    /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
+    pub client_input_bytes: usize,
     /// Unsent reply bytes of one client above which its input is no longer read. Default: 1 MiB.
     pub connection_output_bytes: usize,
     /// Unsent reply bytes of one client above which it is disconnected. Replies to requests that
     /// were already accepted can reach this limit. A client that is owed the reply to a write is
     /// disconnected only once it has read nothing for 5 seconds. Default: 64 MiB.
     pub connection_output_bytes_max: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub door_output_bytes: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub answer_bytes: usize,
+    /// Unsent reply bytes over all client connections. Above it, clients that exceed
+    /// `connection_output_bytes` are disconnected in the same way, or at once if a write gets
+    /// a reply of that size. Half of it is the *soft limit*, above which a protocol may
+    /// [refuse requests](crate::ProtocolContext::note_output_refusal). For such a write and for
+    /// the soft limit, large replies to forwarded requests count too. Default: 512 MiB.
+    pub client_output_bytes: usize,
+    /// Bytes of read replies per event loop iteration; further reads are refused as busy.
+    /// Default: 256 MiB.
+    pub read_reply_bytes: usize,
     /// Requests in flight for the shard's groups, from all sources. Writes are refused as busy
     /// above this limit, and reads above twice the limit. Default: 65,536.
     pub requests: usize,
     /// Bytes of requests waiting for a leader; further ones are refused as busy. A request of over
     /// 2 MiB counts a 64th of its size, and is refused above half the limit. Default: 16 MiB.
     pub parked_bytes: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub mesh_parcels: usize,
+    /// Messages queued for a shard by other shards and threads; further requests are refused as
+    /// busy. Default: 4096.
+    pub mesh_messages: usize,
     /// Request bytes queued for a shard by non-shard threads; further requests are refused as busy.
     /// Default: 16 MiB.
     pub mesh_bytes: usize,
@@ -61,9 +67,9 @@ pub struct Limits {
     pub group_uncommitted_bytes: usize,
     /// Payload bytes that a group applies in one batch before other groups run. Default: 1 MiB.
     pub group_apply_bytes: usize,
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub log_fill_bytes: usize,
+    /// Bytes appended to the WAL and not yet durable. Above it, writes are refused as busy;
+    /// above twice the limit, entries from leaders are dropped. Default: 8 MiB.
+    pub wal_pending_bytes: usize,
     /// Bytes queued per peer connection; further entries are dropped. Default: 5 MiB.
     pub peer_bytes: usize,
     /// Bytes reserved above `peer_bytes` for votes, heartbeats and replies, so that a slow
@@ -82,21 +88,21 @@ impl Default for Limits {
             connections: 10_000,
             connection_requests: 128,
             connection_bytes: 64 << 10,
-            flood_bytes_per_second: 16 << 20,
-            door_requests: 4096,
-            door_bytes: 2 << 20,
-            door_input_bytes: 64 << 20,
+            throttle_bytes_per_second: 16 << 20,
+            client_requests: 4096,
+            client_bytes: 2 << 20,
+            client_input_bytes: 64 << 20,
             connection_output_bytes: 1 << 20,
             connection_output_bytes_max: 64 << 20,
-            door_output_bytes: 512 << 20,
-            answer_bytes: 256 << 20,
+            client_output_bytes: 512 << 20,
+            read_reply_bytes: 256 << 20,
             requests: 65_536,
             parked_bytes: 16 << 20,
-            mesh_parcels: 4096,
+            mesh_messages: 4096,
             mesh_bytes: 16 << 20,
             group_uncommitted_bytes: 4 << 20,
             group_apply_bytes: 1 << 20,
-            log_fill_bytes: 8 << 20,
+            wal_pending_bytes: 8 << 20,
             peer_bytes: 5 << 20,
             peer_reserve_bytes: 1 << 20,
             peer_unsent_bytes: 4 << 20,
@@ -109,39 +115,6 @@ impl Default for Limits {
 const ALONE: usize = 8;
 
 impl Limits {
-    wal::renamed_fields! {
-        /// The rate shared by throttled connections, in bytes per second: at least 1 MiB, or 0 for
-        /// no throttling. A connection is throttled if it has over 1 MiB of commands queued while
-        /// interactive clients use the node. A write costs its size plus 384 bytes, a read its size
-        /// plus 64, and a reply an eighth of its size. Default: 16 MiB/s.
-        flood_bytes_per_second as throttle_bytes_per_second, with_throttle_bytes_per_second: u64;
-        /// Requests in flight over all client connections; further requests stay in their sockets.
-        /// A connection with none in flight may still submit one. Default: 4096.
-        door_requests as client_requests, with_client_requests: usize;
-        /// Request bytes in flight over all client connections; the request that crosses the limit
-        /// is still accepted. Default: 2 MiB.
-        door_bytes as client_bytes, with_client_bytes: usize;
-        /// Bytes of partially received commands over all client connections. Above it, a client
-        /// that adds to a partial command of over 64 KiB is disconnected. [Large
-        /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
-        door_input_bytes as client_input_bytes, with_client_input_bytes: usize;
-        /// Unsent reply bytes over all client connections. Above it, clients that exceed
-        /// `connection_output_bytes` are disconnected in the same way, or at once if a write gets
-        /// a reply of that size. Half of it is the *soft limit*, above which a protocol may
-        /// [refuse requests](crate::ProtocolContext::note_output_refusal). For such a write and for
-        /// the soft limit, large replies to forwarded requests count too. Default: 512 MiB.
-        door_output_bytes as client_output_bytes, with_client_output_bytes: usize;
-        /// Bytes of read replies per event loop iteration; further reads are refused as busy.
-        /// Default: 256 MiB.
-        answer_bytes as read_reply_bytes, with_read_reply_bytes: usize;
-        /// Messages queued for a shard by other shards and threads; further requests are refused as
-        /// busy. Default: 4096.
-        mesh_parcels as mesh_messages, with_mesh_messages: usize;
-        /// Bytes appended to the WAL and not yet durable. Above it, writes are refused as busy;
-        /// above twice the limit, entries from leaders are dropped. Default: 8 MiB.
-        log_fill_bytes as wal_pending_bytes, with_wal_pending_bytes: usize;
-    }
-
     /// Returns the requests and bytes that a client connection may have in flight.
     pub(crate) fn of_connection(&self, alone: bool) -> (usize, usize) {
         let times = if alone { ALONE } else { 1 };
@@ -152,31 +125,31 @@ impl Limits {
     }
 
     pub(crate) fn validate(&self) -> Result<(), StartError> {
-        let counts = [self.connection_requests, self.client_requests(), self.requests];
-        if counts.contains(&0) || self.mesh_messages() == 0 {
+        let counts = [self.connection_requests, self.client_requests, self.requests];
+        if counts.contains(&0) || self.mesh_messages == 0 {
             return Err(StartError::Config("limits on requests must be at least 1"));
         }
         let bytes = [
             self.connection_bytes,
-            self.client_bytes(),
-            self.client_input_bytes(),
+            self.client_bytes,
+            self.client_input_bytes,
             self.connection_output_bytes,
             self.connection_output_bytes_max,
-            self.client_output_bytes(),
-            self.read_reply_bytes(),
+            self.client_output_bytes,
+            self.read_reply_bytes,
             self.mesh_bytes,
             self.group_uncommitted_bytes,
             self.group_apply_bytes,
-            self.wal_pending_bytes(),
+            self.wal_pending_bytes,
             self.peer_bytes,
             self.peer_unsent_bytes,
         ];
         if bytes.into_iter().any(|bytes| bytes < 4096) {
             return Err(StartError::Config("limits on bytes must be at least 4096"));
         }
-        if (1..1 << 20).contains(&self.throttle_bytes_per_second()) {
+        if (1..1 << 20).contains(&self.throttle_bytes_per_second) {
             return Err(StartError::Config(
-                "throttle_bytes_per_second (flood_bytes_per_second) must be 0 or at least 1 MiB",
+                "throttle_bytes_per_second (throttle_bytes_per_second) must be 0 or at least 1 MiB",
             ));
         }
         Ok(())
@@ -197,8 +170,8 @@ mod tests {
     fn one_client_takes_a_small_part_of_what_a_core_does_at_once() {
         let limits = Limits::default();
         let (requests, bytes) = limits.of_connection(false);
-        assert!(16 * requests <= limits.client_requests() && 16 * bytes <= limits.client_bytes());
+        assert!(16 * requests <= limits.client_requests && 16 * bytes <= limits.client_bytes);
         let (requests, bytes) = limits.of_connection(true);
-        assert!(2 * requests <= limits.client_requests() && 2 * bytes <= limits.client_bytes());
+        assert!(2 * requests <= limits.client_requests && 2 * bytes <= limits.client_bytes);
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::GroupId;
-use wal::alias::forward;
 
 use super::connection_stats::ConnectionStats;
 use super::cut::follower_read;
@@ -120,7 +119,7 @@ pub trait Protocol: 'static {
     /// is nonzero, [`Protocol::on_bytes`] is called after that send. The bytes count toward the
     /// output limits.
     fn buffered_bytes(&self) -> usize {
-        self.kept_bytes()
+        0
     }
 
     /// Returns the known size of the incomplete request, including any part that was consumed. The
@@ -138,12 +137,6 @@ pub trait Protocol: 'static {
     /// nothing for 5 seconds, or the shard holds four times its limit. The default is false.
     fn has_large_reply(&self) -> bool {
         false
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn kept_bytes(&self) -> usize {
-        forward(self, || self.buffered_bytes()).unwrap_or(0)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, Prefetcher};
-use wal::alias::{forward, missing_chunk};
 
 use super::apply_batch::ApplyBatch;
 use super::error::RestoreError;
@@ -113,7 +112,7 @@ pub trait StateMachine: 'static {
 
     /// A prefetch hint: these queries are likely to run next, in this order.
     fn prefetch_reads(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
-        self.expect(queries);
+        let _ = queries;
     }
 
     /// A prefetch hint on a shard with many active groups: `command` is applied next, and this
@@ -288,7 +287,8 @@ pub trait StateMachine: 'static {
     ///
     /// Required if `begin_snapshot` returns `true`: without it, each snapshot fails.
     fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
-        self.snapshot_piece(bytes, chunk)
+        let _ = (bytes, chunk);
+        panic!("begin_snapshot returned true, but snapshot_chunk is not implemented")
     }
 
     /// Restores the next chunk of a snapshot into a newly created state machine. All chunks arrive
@@ -298,7 +298,8 @@ pub trait StateMachine: 'static {
     /// # Errors
     /// [`RestoreError`] if the chunk is invalid.
     fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        self.restore_piece(chunk)
+        let _ = chunk;
+        Err(RestoreError("this state machine does not support snapshots"))
     }
 
     /// Called when the restored state becomes the group's state. Publish shared data here.
@@ -327,32 +328,7 @@ pub trait StateMachine: 'static {
     /// remains. Called once per loop iteration until it returns `false`; then the instance is
     /// dropped.
     fn drop_step(&mut self) -> bool {
-        self.free_piece()
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn snapshot_piece(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
-        forward(self, || self.snapshot_chunk(bytes, chunk)).unwrap_or_else(missing_chunk)
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        forward(self, || self.restore_chunk(chunk))
-            .unwrap_or(Err(RestoreError("this state machine does not support snapshots")))
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
-        forward(self, || self.prefetch_reads(queries));
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn free_piece(&mut self) -> bool {
-        forward(self, || self.drop_step()).unwrap_or(false)
+        false
     }
 }
 

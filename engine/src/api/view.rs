@@ -60,6 +60,8 @@ struct Nodes {
     connected: Vec<NodeId>,
     /// The command version of each peer, as last known.
     command_versions: BTreeMap<NodeId, u8>,
+    /// Peers with a lower version are refused, so any that returns has at least this one.
+    oldest_command_version: u8,
     /// The shard count of each peer, from its last handshake.
     shards: BTreeMap<NodeId, usize>,
     /// The addresses from [`NodeView::set_peer_addrs`].
@@ -70,7 +72,7 @@ impl Nodes {
     fn lowest_command_version(&self, except: NodeId) -> u8 {
         let peers = self.specs.iter().filter(|spec| spec.id != except);
         let versions = peers.map(|spec| self.command_versions.get(&spec.id).copied().unwrap_or(0));
-        versions.min().unwrap_or(u8::MAX)
+        versions.min().unwrap_or(u8::MAX).max(self.oldest_command_version)
     }
 }
 
@@ -117,6 +119,7 @@ impl NodeView {
             specs: Arc::new(nodes),
             connected: vec![node],
             command_versions: BTreeMap::new(),
+            oldest_command_version: 0,
             shards: BTreeMap::new(),
             peer_addrs: BTreeMap::new(),
         };
@@ -351,8 +354,18 @@ impl NodeView {
         });
     }
 
+    /// Sets the command version below which the handshake refuses a peer.
+    pub(crate) fn set_oldest_command_version(&self, version: u8) {
+        self.nodes.update(|nodes| {
+            nodes.oldest_command_version = version;
+            self.update_lowest_command_version(nodes);
+        });
+    }
+
     /// Records the highest command version that a node supports.
     pub fn note_command_version(&self, id: NodeId, version: u8) {
+        // The record of a node that is down may be older than the upgrade of all stopped nodes.
+        let version = version.max(self.nodes.read().oldest_command_version);
         if self.command_version(id) == Some(version) {
             return;
         }

@@ -14,7 +14,7 @@ impl Host {
         if self.peers.peers().incarnation(notice.node) != Some(notice.incarnation) {
             return;
         }
-        self.metrics.stalls().busy_notices_received.add(1);
+        self.metrics.busy_notices_received.add(1);
         for shard in 0..self.mesh.shards() {
             // A shard with a full queue gets the next notice.
             let _ = self.mesh.send(shard, ShardMessage::PeerBusy(Some(notice.node)));

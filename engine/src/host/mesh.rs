@@ -197,7 +197,7 @@ impl Mesh {
         let mut endpoints = Vec::with_capacity(shards);
         let mut receivers = Vec::with_capacity(shards);
         for _ in 0..shards {
-            let (sender, receiver) = bounded(limits.mesh_messages());
+            let (sender, receiver) = bounded(limits.mesh_messages);
             let waker = Arc::new(Waker::new()?);
             let bytes_max = limits.mesh_bytes;
             let queued = Arc::new(QueuedBytes { bytes: AtomicUsize::new(0), bytes_max });

@@ -145,7 +145,7 @@ impl EventLoop for Host {
     }
 
     fn task_panicked(&mut self, panic: &str) {
-        self.metrics.tasks().task_panics.add(1);
+        self.metrics.task_panics.add(1);
         tracing::error!(
             panic,
             "a task spawned directly on glommio panicked; the shard continues, but its other such \
@@ -197,7 +197,7 @@ impl Host {
             }
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
             if let Some(pause) = self.sleep(wait)? {
-                self.metrics.tasks().task_pauses.add(1);
+                self.metrics.task_pauses.add(1);
                 return Ok(pause);
             }
         }

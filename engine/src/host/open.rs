@@ -285,7 +285,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         tick: config.tick,
         lease_ticks: config.lease_ticks(),
         connections_max: config.limits.connections,
-        max_clients_reply: config.max_clients_reply(),
+        max_clients_reply: config.max_clients_reply,
         yielding: (!config.pin).then(|| YieldPolicy::new(Instant::now())),
     };
     host.listen(listeners.0, listeners.1);
@@ -329,7 +329,7 @@ fn wal_config(index: usize, config: &EngineConfig, identity: Identity) -> WalCon
         store: identity.store,
         segment_bytes: config.segment_bytes,
         space_bytes_max: config.log_space_bytes_max,
-        on_damage: config.on_wal_corruption(),
+        on_corruption: config.on_wal_corruption,
         tag: TAG_WAL,
         ..WalConfig::new(config.data.join(format!("core-{index:03}")).join("wal"))
     }

@@ -101,7 +101,7 @@ impl NodeRepair {
         mut wal: WalConfig,
     ) -> Result<(ShardLog, Recovered), StartError> {
         if self.is_automatic {
-            wal.on_damage = OnCorruption::Isolate;
+            wal.on_corruption = OnCorruption::Isolate;
         }
         let open = || ShardLog::open(wal.clone(), config.log_sync);
         let failed = |error| StartError::Wal { shard, error };

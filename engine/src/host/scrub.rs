@@ -14,7 +14,6 @@ impl Host {
         config.bytes_per_second = config.bytes_per_second.div_ceil(self.mesh.shards() as u64);
         let (shard, mesh, metrics) = (self.index, self.mesh.clone(), Arc::clone(&self.metrics));
         let report = move |event| {
-            let metrics = metrics.scrub();
             let file = match event {
                 ScrubEvent::Checked { bytes } => return metrics.scrub_bytes.add(bytes),
                 ScrubEvent::PassCompleted => return metrics.scrub_passes.add(1),

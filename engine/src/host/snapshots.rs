@@ -37,7 +37,7 @@ impl Host {
     pub(super) fn schedule_snapshots_for_wal(&mut self) -> bool {
         let mut asked = false;
         while let Some(group) = self.wal.take_should_compact() {
-            self.metrics.wal_snapshot_requests().add(1);
+            self.metrics.wal_snapshot_requests.add(1);
             self.shard.suggest_snapshot(group);
             asked = true;
         }

@@ -160,7 +160,7 @@ impl Directories<'_> {
         shard: usize,
         segment_bytes: u64,
     ) -> io::Result<(Driver, wal::Recovered)> {
-        // The default `on_damage` fails on corruption, which a copy would hide.
+        // The default `on_corruption` fails on corruption, which a copy would hide.
         let config = WalConfig {
             core: shard as u32,
             store: self.record.store,

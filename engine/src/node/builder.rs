@@ -380,6 +380,7 @@ impl EngineBuilder {
             config.shards,
             fsync,
         );
+        view.set_oldest_command_version(config.oldest_command_version);
         let view = view.with_listen_peer(listen.map(|(peer, _)| peer));
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
         subscribers.into_iter().for_each(|subscriber| view.events().attach(subscriber));
@@ -394,6 +395,7 @@ impl EngineBuilder {
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine::new(view, mesh, shard_cpus);
+        engine.joins = config.join;
         let stored = (identity, (cluster_identity, own_addrs), repair, versions);
         let application = Application {
             machines,

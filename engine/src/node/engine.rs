@@ -39,6 +39,7 @@ pub struct Engine {
     addresses: Option<AddressThread>,
     /// The time at which all shards had opened their data.
     opened_at: Instant,
+    pub(super) joins: bool,
 }
 
 impl Engine {
@@ -53,6 +54,7 @@ impl Engine {
             identity_agent: None,
             addresses: None,
             opened_at: Instant::now(),
+            joins: false,
         }
     }
 
@@ -167,6 +169,15 @@ impl Engine {
             }
             std::thread::sleep(Duration::from_millis(5));
         }
+    }
+
+    /// Returns whether the node joins a running cluster, be it by [`EngineConfig::join`] or because
+    /// it has found one.
+    ///
+    /// [`EngineConfig::join`]: crate::EngineConfig::join
+    #[must_use]
+    pub fn joins(&self) -> bool {
+        self.joins
     }
 
     /// Returns `false` once any shard has stopped because of a WAL failure, an io_uring failure or

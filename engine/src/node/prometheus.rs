@@ -11,7 +11,7 @@ use net::prometheus::{Kind, describe, sample};
 
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
-use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics, field_name};
+use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics};
 use crate::telemetry::transfers::TransferPhase;
 
 /// The exported bucket bounds, as `n` in 2^n microseconds.
@@ -29,10 +29,9 @@ impl Metrics {
     }
 
     /// Returns the sum over all shards of the metric `name`, or `None` if [`ShardMetrics::each`]
-    /// lists no such metric and [`ShardMetrics`] has no such getter.
+    /// lists no such metric.
     #[must_use]
     pub fn total(&self, name: &str) -> Option<u64> {
-        let name = field_name(name);
         let of = |shard: &Arc<ShardMetrics>| shard.each().find(|(n, _)| *n == name).map(|(_, v)| v);
         self.view.shards().iter().map(of).sum()
     }
@@ -53,22 +52,20 @@ impl Metrics {
         let mut page = String::new();
         let shards = self.view.shards();
         for (place, info) in ShardMetrics::infos().enumerate() {
-            for series in Series::of(&info, "", "") {
-                describe(&mut page, &series.name, series.kind, info.help);
-                for (core, shard) in shards.iter().enumerate() {
-                    let value = shard.each().nth(place).map_or(0, |(_, value)| value);
-                    series.sample(&mut page, &[("core", &core)], value);
-                }
+            let series = Series::of(&info, "");
+            describe(&mut page, &series.name, series.kind, info.help);
+            for (core, shard) in shards.iter().enumerate() {
+                let value = shard.each().nth(place).map_or(0, |(_, value)| value);
+                series.sample(&mut page, &[("core", &core)], value);
             }
         }
         for (place, info) in PeerMetrics::infos().enumerate() {
-            for series in Series::of(&info, "peer_", "lane_") {
-                describe(&mut page, &series.name, series.kind, info.help);
-                for (core, shard) in shards.iter().enumerate() {
-                    for (peer, metrics) in shard.peers().all() {
-                        let value = metrics.each().nth(place).map_or(0, |(_, value)| value);
-                        series.sample(&mut page, &[("core", &core), ("peer", &peer)], value);
-                    }
+            let series = Series::of(&info, "peer_");
+            describe(&mut page, &series.name, series.kind, info.help);
+            for (core, shard) in shards.iter().enumerate() {
+                for (peer, metrics) in shard.peers.all() {
+                    let value = metrics.each().nth(place).map_or(0, |(_, value)| value);
+                    series.sample(&mut page, &[("core", &core), ("peer", &peer)], value);
                 }
             }
         }
@@ -82,23 +79,16 @@ impl Metrics {
     }
 }
 
-/// One exported name of a metric.
+/// The exported form of a metric.
 struct Series {
     name: String,
     kind: Kind,
 }
 
 impl Series {
-    /// Returns the standard name, and the released one if it differs.
-    fn of(info: &MetricInfo, prefix: &str, alias_prefix: &str) -> impl Iterator<Item = Self> {
-        let (kind, suffix) =
-            if info.is_gauge() { (Kind::Gauge, "") } else { (Kind::Counter, "_total") };
-        let mut names = vec![
-            format!("flaredb_{prefix}{}{suffix}", info.standard_name()),
-            format!("flaredb_{alias_prefix}{}{suffix}", info.name),
-        ];
-        names.dedup();
-        names.into_iter().map(move |name| Self { name, kind })
+    fn of(info: &MetricInfo, prefix: &str) -> Self {
+        let kind = if info.is_gauge() { Kind::Gauge } else { Kind::Counter };
+        Self { name: format!("flaredb_{prefix}{}", info.exported_name()), kind }
     }
 
     /// Appends a sample. The `value` of a duration is in microseconds.
@@ -151,25 +141,22 @@ mod tests {
         let (view, metrics) = metrics();
         view.shards()[1].requests.add(7);
         view.shards()[0].stages.wal.record(Duration::from_micros(300));
-        view.shards()[0].peers().of(NodeId(3)).connects().add(2);
-        view.shards()[1].messaging().mail_bytes_sent.add(9);
-        view.shards()[1].loop_iterations().add(5);
-        view.shards()[1].wal_write_micros().add(1500);
+        view.shards()[0].peers.of(NodeId(3)).connects.add(2);
+        view.shards()[1].mail_bytes_sent.add(9);
+        view.shards()[1].loop_iterations.add(5);
+        view.shards()[1].wal_write_micros.add(1500);
         let page = metrics.render();
         for line in [
             "flaredb_loop_iterations_total{core=\"1\"} 5",
-            "flaredb_turns_total{core=\"1\"} 5",
             "flaredb_wal_write_seconds_total{core=\"1\"} 0.0015",
-            "flaredb_wal_micros_total{core=\"1\"} 1500",
             "flaredb_peer_connects_total{core=\"0\",peer=\"3\"} 2",
             "flaredb_mail_bytes_sent_total{core=\"1\"} 9",
             "# TYPE flaredb_requests_total counter",
             "flaredb_requests_total{core=\"0\"} 0",
             "flaredb_requests_total{core=\"1\"} 7",
             "# TYPE flaredb_groups_led gauge",
-            "# TYPE flaredb_wal_micros_max gauge",
+            "# TYPE flaredb_wal_write_seconds_max gauge",
             "flaredb_connections_accepted_total{core=\"1\"} 0",
-            "flaredb_lane_ups_total{core=\"0\",peer=\"3\"} 2",
             "flaredb_stage_seconds_bucket{core=\"0\",stage=\"wal\",le=\"0.000256\"} 0",
             "flaredb_stage_seconds_bucket{core=\"0\",stage=\"wal\",le=\"0.000512\"} 1",
             "flaredb_stage_seconds_sum{core=\"0\",stage=\"wal\"} 0.0003",
@@ -178,7 +165,7 @@ mod tests {
             assert!(page.lines().any(|found| found == line), "{line} is missing in\n{page}");
         }
         assert_eq!(metrics.total("requests"), Some(7));
-        assert_eq!([metrics.total("loop_iterations"), metrics.total("turns")], [Some(5); 2]);
+        assert_eq!(metrics.total("loop_iterations"), Some(5));
         assert_eq!(metrics.total("nonsense"), None);
         assert_eq!(metrics.stage("wal").unwrap().count(), 1);
         assert!(metrics.stage("nonsense").is_none());

@@ -28,9 +28,9 @@ pub(super) fn start(
 fn check(view: &NodeView, mesh: &Mesh, shards: &mut [LoopProgress], notifier: &mut BusyNotifier) {
     for (shard, metrics) in view.shards().iter().enumerate() {
         let is_awake = mesh.waker(shard).is_some_and(|waker| waker.is_awake());
-        shards[shard].observe(is_awake.then(|| metrics.loop_iterations().read()));
+        shards[shard].observe(is_awake.then(|| metrics.loop_iterations.read()));
         if shards[shard].stalled_checks() == 1 {
-            metrics.stalls().shard_stalls.add(1);
+            metrics.shard_stalls.add(1);
         } else if shards[shard].has_just_timed_out() {
             tracing::warn!(shard, "shard is stalled for longer than an election timeout");
         }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, Index, NodeId, Term};
-use wal::alias::forward;
 
 use super::conductor::Conductor;
 use super::goals::Goals;
@@ -45,13 +44,7 @@ pub trait Executor {
 
     /// Reports that no step is due, with the first group that is waiting.
     fn on_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
-        self.note_wait(conductor, group, cause);
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
-        forward(self, || self.on_wait(conductor, group, cause));
+        let _ = (conductor, group, cause);
     }
 }
 

@@ -41,7 +41,7 @@ pub async fn take_cut(
         let reply = read(io, TakeOptions { attempt: stalls.into(), partial }.request()).await;
         let reply = reply.map_err(|error| CutError::Request(error.to_string()));
         let error = match reply.and_then(|reply| Cut::parse(&reply)) {
-            result @ (Ok(_) | Err(CutError::Unsupported(_))) => return result,
+            Ok(cut) => return Ok(cut),
             Err(error) => error,
         };
         if io.now() - started >= timeout {

@@ -4,7 +4,6 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use raft_core::{ConfState, GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
-use wal::alias::require_chunk;
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use super::files::{File, Files, LocalFiles};
@@ -65,7 +64,7 @@ impl CutGroup {
         let mut has_more = true;
         let chunks = std::iter::from_fn(|| {
             let mut chunk = has_more.then(Vec::new)?;
-            has_more = require_chunk(&mut chunk, |out| machine.snapshot_chunk(CHUNK_BYTES, out));
+            has_more = machine.snapshot_chunk(CHUNK_BYTES, &mut chunk);
             Some(Ok(chunk))
         });
         write_snapshot_file(path, self.group, self.last, chunks)

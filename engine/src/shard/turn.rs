@@ -40,7 +40,7 @@ impl<S: Storage> Shard<S> {
         if self.ctx.failed {
             return false;
         }
-        self.ctx.metrics.loop_iterations().add(1);
+        self.ctx.metrics.loop_iterations.add(1);
         self.renew_budgets();
         if !self.prepare_poll(io) {
             return false;

@@ -5,57 +5,34 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use raft_core::NodeId;
 
-use self::leases::LeaseMetrics;
 use super::counter::Counter;
 use super::histogram::Histogram;
 
-/// The name and description of a metric.
+/// The name, type and description of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetricInfo {
     /// The name, without the Prometheus prefix and suffix.
     pub name: &'static str,
     /// The help text.
     pub help: &'static str,
+    kind: Kind,
 }
 
 impl MetricInfo {
     /// Returns whether the metric is a gauge rather than a counter.
     #[must_use]
     pub fn is_gauge(&self) -> bool {
-        declared().any(|metric| metric.name == self.name && metric.kind == Kind::Gauge)
+        self.kind == Kind::Gauge
     }
 
-    /// Returns the standard Prometheus name, without prefix and suffix. A metric that counts
-    /// microseconds is in seconds under this name. If `name` differs, both are exported.
+    /// Returns the Prometheus name without its prefix. It is in seconds instead of microseconds,
+    /// and that of a counter ends in `_total`.
     #[must_use]
-    pub fn standard_name(&self) -> String {
-        let metric = declared().find(|metric| metric.name == self.name);
-        metric.and_then(|metric| metric.getter).unwrap_or(self.name).replace("_micros", "_seconds")
+    pub fn exported_name(&self) -> String {
+        self.name.replace("_micros", "_seconds") + if self.is_gauge() { "" } else { "_total" }
     }
 }
 
-struct Declaration {
-    name: &'static str,
-    /// The standard name, if the field has another.
-    getter: Option<&'static str>,
-    kind: Kind,
-}
-
-/// Translates the name of a getter to that of its field. Other names are unchanged.
-pub(crate) fn field_name(name: &str) -> &str {
-    declared().find(|metric| metric.getter == Some(name)).map_or(name, |metric| metric.name)
-}
-
-fn declared() -> impl Iterator<Item = &'static Declaration> {
-    let tables = [ShardMetrics::DECLARED, MessagingMetrics::DECLARED, TaskMetrics::DECLARED];
-    tables
-        .into_iter()
-        .chain([StallMetrics::DECLARED, PeerMetrics::DECLARED, ScrubMetrics::DECLARED])
-        .chain([SnapshotMetrics::DECLARED, leases::DECLARED])
-        .flatten()
-}
-
-/// The Prometheus type of a metric. The exported name of a counter ends in `_total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Counter,
@@ -63,50 +40,33 @@ enum Kind {
 }
 
 /// Declares a struct of metrics as `name: Kind`. Each doc comment is also the help text. The
-/// metrics of the struct after `then` are listed after its own.
-///
-/// `name as standard` hides a released field behind a getter, and exports both names.
+/// metrics of the field after `then` are listed after its own.
 macro_rules! metrics {
     (
-        $(#[$outer:meta])* $vis:vis $type:ident
-        { $(#[doc = $doc:literal] $name:ident $(as $standard:ident)?: $kind:ident),+ $(,)? }
-        and { $($(#[$more_doc:meta])* $more:ident: $more_type:ty),* $(,)? }
-        $(then $getter:ident() -> $nested:ident)?
+        $(#[$outer:meta])* pub $type:ident
+        { $(#[doc = $doc:literal] $name:ident: $kind:ident),+ $(,)? }
+        and { $($(#[$more_doc:meta])* $vis:vis $more:ident: $more_type:ty),* $(,)? }
+        $(then $field:ident: $nested:ident)?
     ) => {
         $(#[$outer])*
         #[derive(Debug, Default)]
-        $vis struct $type {
-            $(
-                #[doc = $doc]
-                $(#[doc(hidden)] #[cfg_attr(doc, deprecated = stringify!($standard))])?
-                $vis $name: Counter,
-            )+
+        #[non_exhaustive]
+        pub struct $type {
+            $(#[doc = $doc] pub $name: Counter,)+
             $($(#[$more_doc])* $vis $more: $more_type,)*
         }
 
         impl $type {
-            const DECLARED: &[Declaration] = &[$(Declaration {
-                name: stringify!($name),
-                getter: [$(stringify!($standard))?].first().copied(),
-                kind: Kind::$kind,
-            },)+];
-
-            $($(
-                #[doc = $doc]
-                $vis const fn $standard(&self) -> &Counter {
-                    &self.$name
-                }
-            )?)+
-
             /// Returns the name and value of each metric, in declaration order.
-            $vis fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+            pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 [$((stringify!($name), self.$name.read()),)+].into_iter()
-                    $(.chain(self.$getter().each()))?
+                    $(.chain(self.$field.each()))?
             }
 
             /// Returns the description of each metric, in declaration order.
-            $vis fn infos() -> impl Iterator<Item = MetricInfo> {
-                [$(MetricInfo { name: stringify!($name), help: $doc },)+].into_iter()
+            pub fn infos() -> impl Iterator<Item = MetricInfo> {
+                [$(MetricInfo { name: stringify!($name), help: $doc, kind: Kind::$kind },)+]
+                    .into_iter()
                     $(.chain($nested::infos()))?
             }
         }
@@ -117,7 +77,7 @@ metrics! {
     /// The counters, gauges and timings of one shard.
     pub ShardMetrics {
         /// Iterations of the shard's event loop.
-        turns as loop_iterations: Counter,
+        loop_iterations: Counter,
         /// Requests received from client connections and the library API.
         requests: Counter,
         /// Entries proposed as leader.
@@ -143,9 +103,9 @@ metrics! {
         /// Bytes of WAL buffers registered with io_uring.
         wal_registered_bytes: Gauge,
         /// Total latency of WAL writes from submission to observed durability.
-        wal_micros as wal_write_micros: Counter,
+        wal_write_micros: Counter,
         /// Highest latency of a WAL write.
-        wal_micros_max as wal_write_micros_max: Gauge,
+        wal_write_micros_max: Gauge,
         /// WAL segments in use, including the active one.
         wal_segments: Gauge,
         /// Preallocated spare WAL segments.
@@ -157,7 +117,7 @@ metrics! {
         /// WAL writes that waited because no spare segment was ready.
         wal_spare_misses: Counter,
         /// Failed WAL segment allocations, usually caused by a full disk.
-        wal_full as wal_allocation_failures: Counter,
+        wal_allocation_failures: Counter,
         /// WAL appends refused because the disk was full. They are retried.
         wal_refused: Counter,
         /// Purges of a group's log prefix from the WAL.
@@ -165,27 +125,27 @@ metrics! {
         /// WAL checkpoints completed.
         wal_checkpoints: Counter,
         /// WAL segments freed.
-        wal_freed as wal_segments_freed: Counter,
+        wal_segments_freed: Counter,
         /// Live entries rewritten by WAL compaction.
         wal_relocated: Counter,
         /// Bytes of live entries rewritten by WAL compaction.
         wal_relocated_bytes: Counter,
         /// Snapshots requested by WAL compaction to avoid rewriting a group's entries.
-        wal_compactions as wal_snapshot_requests: Counter,
+        wal_snapshot_requests: Counter,
         /// Raft messages sent to peers.
         messages_sent: Counter,
         /// Raft messages received from peers.
         messages_received: Counter,
         /// Coalesced heartbeats and heartbeat replies sent to peers.
-        beats_sent as coalesced_heartbeats_sent: Counter,
+        coalesced_heartbeats_sent: Counter,
         /// Coalesced heartbeats and heartbeat replies received from peers.
-        beats_received as coalesced_heartbeats_received: Counter,
+        coalesced_heartbeats_received: Counter,
         /// Frames sent to peers.
         frames_sent: Counter,
         /// Raft messages dropped because a peer connection was down or full. Raft retransmits.
         messages_dropped: Counter,
         /// AppendEntries messages dropped because of WAL backpressure. The leader resends them.
-        entries_deferred as appends_dropped: Counter,
+        appends_dropped: Counter,
         /// Peer connections, frames and messages rejected as invalid.
         peers_refused: Counter,
         /// Requests forwarded to another shard of this node.
@@ -193,9 +153,9 @@ metrics! {
         /// Requests refused because of a resource limit or a full disk.
         requests_refused: Counter,
         /// Clients disconnected for exceeding an input or output buffer limit.
-        clients_cut_off as clients_evicted: Counter,
+        clients_evicted: Counter,
         /// Pauses imposed on throttled clients.
-        flood_pauses as throttle_pauses: Counter,
+        throttle_pauses: Counter,
         /// 1 while the WAL or the on-disk state machines are out of space, otherwise 0.
         disk_full: Gauge,
         /// Open client connections.
@@ -230,41 +190,6 @@ metrics! {
         client_bytes_out: Counter,
         /// 1 if the shard has stopped: after an I/O failure or a panic, or to join its cluster.
         failed: Gauge,
-    } and {
-        /// Request latency by stage.
-        stages: Stages,
-        #[doc(hidden)]
-        #[cfg_attr(doc, deprecated)]
-        lanes: PeerMetricsTable,
-        #[doc(hidden)]
-        #[cfg_attr(doc, deprecated)]
-        modest_micros: Counter,
-    } then messaging() -> MessagingMetrics
-}
-
-impl ShardMetrics {
-    /// The metrics of each peer connection.
-    pub const fn peers(&self) -> &PeerMetricsTable {
-        &self.lanes
-    }
-
-    /// The Unix time of the last request from an interactive client, in microseconds.
-    pub const fn last_interactive_micros(&self) -> &Counter {
-        &self.modest_micros
-    }
-
-    pub(crate) fn messaging(&self) -> &MessagingMetrics {
-        &self.lanes.messaging
-    }
-
-    pub(crate) fn tasks(&self) -> &TaskMetrics {
-        self.messaging().tasks()
-    }
-}
-
-metrics! {
-    /// The counters of request forwarding and inter-group messages.
-    pub(crate) MessagingMetrics {
         /// Requests forwarded to another node, including retries.
         forwarded_sent: Counter,
         /// Forwarded requests received from other nodes, including those that were refused.
@@ -277,40 +202,12 @@ metrics! {
         mail_bytes_sent: Counter,
         /// Inter-group message packets that were not accepted. They are sent again.
         mail_failures: Counter,
-    } and {
-        tasks: TaskMetrics,
-    } then tasks() -> TaskMetrics
-}
-
-impl MessagingMetrics {
-    fn tasks(&self) -> &TaskMetrics {
-        &self.tasks
-    }
-}
-
-metrics! {
-    /// The metrics of an embedder's async tasks.
-    pub(crate) TaskMetrics {
         /// Async tasks of the embedding program that have started and not ended.
         tasks_active: Gauge,
         /// Async tasks of the embedding program that panicked.
         task_panics: Counter,
         /// Times the event loop paused so that the runtime could serve async tasks.
         task_pauses: Counter,
-    } and {
-        stalls: StallMetrics,
-    } then stalls() -> StallMetrics
-}
-
-impl TaskMetrics {
-    fn stalls(&self) -> &StallMetrics {
-        &self.stalls
-    }
-}
-
-metrics! {
-    /// The counters of slow entries and reads.
-    pub(crate) StallMetrics {
         /// Time slices spent on entries and reads that did not fit into an earlier one.
         backlog_slices: Counter,
         /// Iterations of the event loop that were seen to exceed an eighth of the election timeout.
@@ -319,34 +216,6 @@ metrics! {
         busy_notices_received: Counter,
         /// 1 while the shard has a slow or stalled disk, packet loss or an unapplied log.
         impaired: Gauge,
-    } and {
-        scrub: ScrubMetrics,
-    } then scrub() -> ScrubMetrics
-}
-
-impl StallMetrics {
-    fn scrub(&self) -> &ScrubMetrics {
-        &self.scrub
-    }
-}
-
-impl ShardMetrics {
-    pub(crate) fn stalls(&self) -> &StallMetrics {
-        self.tasks().stalls()
-    }
-
-    pub(crate) fn scrub(&self) -> &ScrubMetrics {
-        self.stalls().scrub()
-    }
-
-    pub(crate) fn snapshots(&self) -> &SnapshotMetrics {
-        self.scrub().snapshots()
-    }
-}
-
-metrics! {
-    /// The counters of the background scrub and its repairs.
-    pub(crate) ScrubMetrics {
         /// Completed scrub passes over the shard's WAL segments and snapshot files.
         scrub_passes: Counter,
         /// Bytes read and verified by the scrub.
@@ -355,37 +224,53 @@ metrics! {
         scrub_corruptions: Counter,
         /// Corrupt or unreadable snapshots that were replaced by a new one.
         snapshots_replaced: Counter,
-    } and {
-        snapshots: SnapshotMetrics,
-    } then snapshots() -> SnapshotMetrics
-}
-
-impl ScrubMetrics {
-    fn snapshots(&self) -> &SnapshotMetrics {
-        &self.snapshots
-    }
-}
-
-metrics! {
-    /// The metrics of failed snapshots.
-    pub(crate) SnapshotMetrics {
         /// Local snapshots that panicked or could not be written.
         snapshot_failures: Counter,
         /// Replicas whose latest snapshot has failed.
         snapshots_failing: Gauge,
     } and {
+        /// Request latency by stage.
+        pub stages: Stages,
+        /// The metrics of each peer connection.
+        pub peers: PeerMetricsTable,
+        /// The Unix time of the last request from an interactive client, in microseconds.
+        pub last_interactive_micros: Counter,
         leases: LeaseMetrics,
-    } then leases() -> LeaseMetrics
+    } then leases: LeaseMetrics
 }
 
-// Declared here because it uses the macro.
-pub(crate) mod leases;
+impl ShardMetrics {
+    /// Returns the metrics of local reads and read leases.
+    #[must_use]
+    #[inline]
+    pub fn leases(&self) -> &LeaseMetrics {
+        &self.leases
+    }
+}
+
+metrics! {
+    /// The metrics of one shard's local reads and read leases.
+    pub LeaseMetrics {
+        /// Linearizable reads of this node's callers that needed no message to another node.
+        local_reads: Counter,
+        /// Reads under a lease that waited for an unapplied entry.
+        local_reads_delayed: Counter,
+        /// Linearizable reads of this node's callers that needed a message to another node.
+        remote_reads: Counter,
+        /// Groups for which the shard holds a read lease.
+        read_leases: Gauge,
+        /// Times that the shard suspended the read leases of a peer for delaying writes.
+        lease_refusals: Counter,
+        /// Promises to a lease holder that expired because the holder was silent.
+        lease_timeouts: Counter,
+    } and {}
+}
 
 metrics! {
     /// The metrics of one shard's connection to a peer, exported as `flaredb_peer_*`.
     pub PeerMetrics {
         /// Times the peer connection was established.
-        ups as connects: Counter,
+        connects: Counter,
         /// 1 while the peer connection is established, otherwise 0.
         up: Gauge,
         /// Frames sent to the peer.
@@ -399,7 +284,7 @@ metrics! {
         /// Messages dropped because the peer connection was down or full.
         messages_dropped: Counter,
         /// Peer connections closed because of invalid data or a rejected handshake.
-        refused as errors: Counter,
+        errors: Counter,
     } and {}
 }
 
@@ -444,8 +329,6 @@ impl Stages {
 #[derive(Debug, Default)]
 pub struct PeerMetricsTable {
     peers: Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>,
-    /// Stored here because a new field in the exhaustive [`ShardMetrics`] would break callers.
-    messaging: MessagingMetrics,
 }
 
 impl PeerMetricsTable {
@@ -460,20 +343,5 @@ impl PeerMetricsTable {
     pub fn all(&self) -> Vec<(NodeId, Arc<PeerMetrics>)> {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.iter().map(|(node, metrics)| (*node, Arc::clone(metrics))).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Also fails if a shard metric and a peer metric share a name but differ in type.
-    #[test]
-    fn the_type_of_a_metric_does_not_depend_on_its_help() {
-        for &Declaration { name, kind, .. } in declared() {
-            for help in ["", "A gauge."] {
-                assert_eq!(MetricInfo { name, help }.is_gauge(), kind == Kind::Gauge, "{name}");
-            }
-        }
     }
 }

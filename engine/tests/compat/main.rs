@@ -5,7 +5,6 @@
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
-mod names;
 #[path = "range_store/range.rs"]
 mod range;
 #[path = "range_store/store.rs"]

@@ -109,9 +109,9 @@ fn an_idle_node_does_not_turn() {
     client.write(GroupId(1), vec![1]).wait().unwrap();
     let view = engine.view();
     let turns_in_half_a_second = |_| {
-        let before = view.shards()[0].loop_iterations().read();
+        let before = view.shards()[0].loop_iterations.read();
         std::thread::sleep(Duration::from_millis(500));
-        view.shards()[0].loop_iterations().read() - before
+        view.shards()[0].loop_iterations.read() - before
     };
     // On a slow disk, the preparation of WAL segments goes on for a while.
     let mut turns = (0..60).map(turns_in_half_a_second).skip(1);

@@ -12,8 +12,8 @@ use wal::inspect::{Files, Item, walk};
 use crate::cluster::start_counting;
 use crate::support::single;
 
-fn start(data: &Path, on_log_damage: OnCorruption) -> Result<Engine, StartError> {
-    start_counting(EngineConfig { on_log_damage, ..single(data, 3) })
+fn start(data: &Path, on_wal_corruption: OnCorruption) -> Result<Engine, StartError> {
+    start_counting(EngineConfig { on_wal_corruption, ..single(data, 3) })
 }
 
 /// Retries a write until the group has a leader.

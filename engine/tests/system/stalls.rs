@@ -206,9 +206,9 @@ fn a_shard_with_long_turns_receives_more_per_turn() {
     let task = receiver.spawn_on(0, move |shard| async move {
         let metrics = &shard.view().shards()[0];
         let sample = || {
-            let peers = metrics.peers().all();
+            let peers = metrics.peers.all();
             let bytes: u64 = peers.iter().map(|(_, peer)| peer.bytes_received.read()).sum();
-            (bytes, metrics.loop_iterations().read())
+            (bytes, metrics.loop_iterations.read())
         };
         loop {
             let (bytes_before, turns_before) = sample();

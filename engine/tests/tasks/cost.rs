@@ -53,7 +53,7 @@ fn an_idle_shard_with_sleeping_tasks_does_not_poll() {
         glommio::spawn_local(sleep(FOREVER)).detach();
         let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
         // glommio counts the iterations of its own loop.
-        let turns = || shard.view().shards()[0].loop_iterations().read();
+        let turns = || shard.view().shards()[0].loop_iterations.read();
         let runs = || glommio::executor().executor_stats().scheduler_runs();
         let (before, _) = ((turns(), cpu(), Instant::now()), runs());
         sleep(IDLE).await;
@@ -84,7 +84,7 @@ fn an_awaited_write_allocates_nothing() {
     let (_dir, engine) = quiet_node();
     let (allocations, turns) = run(&engine, |shard| async move {
         load(&shard).await;
-        let turns = || shard.view().shards()[0].loop_iterations().read();
+        let turns = || shard.view().shards()[0].loop_iterations.read();
         let before = turns();
         (load(&shard).await, turns() - before)
     });
@@ -100,7 +100,7 @@ fn busy_tasks_are_polled_over_many_turns_and_write_in_one_batch() {
         let step = |shard: ShardHandle| async move {
             burn(Duration::from_micros(100));
             let metrics = &shard.view().shards()[0];
-            let (turn, requests) = (metrics.loop_iterations().read(), metrics.requests.read());
+            let (turn, requests) = (metrics.loop_iterations.read(), metrics.requests.read());
             shard.write_async(GROUPS[0], "a").await.unwrap();
             (turn, requests)
         };

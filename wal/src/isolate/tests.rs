@@ -11,8 +11,8 @@ use crate::uring::{Driver, DriverError};
 use crate::{Mark, WalConfig};
 
 fn config(dir: &TempDir) -> WalConfig {
-    let on_damage = OnCorruption::Isolate;
-    WalConfig { segment_bytes: 256 << 10, on_damage, ..WalConfig::new(dir.path()) }
+    let on_corruption = OnCorruption::Isolate;
+    WalConfig { segment_bytes: 256 << 10, on_corruption, ..WalConfig::new(dir.path()) }
 }
 
 fn append(log: &mut Driver, group: u64, index: u64) -> Mark {
@@ -75,7 +75,7 @@ fn a_corrupt_entry_affects_only_its_group() {
     for (place, at) in [(first, 700), (second, 40)] {
         damage(&dir, place, at);
     }
-    let fails = WalConfig { on_damage: OnCorruption::Fail, ..config(&dir) };
+    let fails = WalConfig { on_corruption: OnCorruption::Fail, ..config(&dir) };
     assert!(matches!(open_error(fails), OpenError::Corrupt(_)));
     // The corruption is found again after restarts, writes and checkpoints.
     for round in 0..4 {

@@ -60,7 +60,7 @@ impl Wal {
         }
         let mut segment_dir = SegmentDir::new(&config.dir, access);
         let (survey, lost) =
-            segment_dir.recover(config.store, config.core, config.on_corruption())?;
+            segment_dir.recover(config.store, config.core, config.on_corruption)?;
         let recovered = Recovered { lost, ..recovered(&survey) };
         let spares = start_spares(&config, &survey, segment_dir.is_drained(), worker)
             .map_err(|error| disk::io_error("start a thread for", &config.dir, error))?;

@@ -20,8 +20,8 @@ fn corruption(dir: &Path) -> String {
     let Verdict::Damaged(error) = verify(&mut Files::open(dir).unwrap()).unwrap().verdict else {
         panic!("verify found no corruption")
     };
-    for on_damage in [OnCorruption::Fail, OnCorruption::Isolate] {
-        let refused = open_error(WalConfig { on_damage, ..config(dir) });
+    for on_corruption in [OnCorruption::Fail, OnCorruption::Isolate] {
+        let refused = open_error(WalConfig { on_corruption, ..config(dir) });
         assert_eq!(refused.to_string(), error.to_string());
     }
     error.to_string()

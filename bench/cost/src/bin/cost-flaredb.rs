@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine, EngineConfig};
-use flaredb::config::{Config, Partial};
+use flaredb::config::Config;
 use flaredb::{Connection, Server};
 
 const USAGE: &str =
@@ -20,8 +20,7 @@ const USAGE: &str =
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn start(settings: &str, tick: Duration, standalone_port: u16) -> Result<Engine, Box<dyn Error>> {
-    let config =
-        Config::merge(&toml::from_str(settings)?, &Partial::default(), &Partial::default())?;
+    let config = Config::from_toml(&[settings])?;
     let (server, cluster_id) = (Server::new(config.settings()), config.cluster_id());
     let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
     let standalone = engine::bind_listener(([127, 0, 0, 1], standalone_port).into())?;
@@ -54,7 +53,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         engines.push(start(&settings, Duration::from_millis(tick.parse()?), port.parse()?)?);
     }
     io::copy(&mut io::stdin(), &mut io::sink())?;
-    for name in ["turns", "frames_sent"] {
+    for name in ["loop_iterations", "frames_sent"] {
         let total: Option<u64> = engines.iter().map(|it| it.metrics().total(name)).sum();
         println!("{}", total.ok_or(name)?);
     }

@@ -130,9 +130,9 @@ fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchErro
         cores_per_node: (cpu_after - cpu_before) / seconds / NODES as f64,
         bytes_per_replica: resident as f64 / (groups * NODES as u64) as f64,
         messages_per_second: rate("messages_sent") / pairs,
-        beats_per_second: rate("beats_sent") / pairs,
-        bytes_per_second: rate("lane_bytes_sent") / pairs,
-        turns_per_second: rate("turns") / NODES as f64,
+        beats_per_second: rate("coalesced_heartbeats_sent") / pairs,
+        bytes_per_second: rate("peer_bytes_sent") / pairs,
+        turns_per_second: rate("loop_iterations") / NODES as f64,
     })
 }
 

@@ -210,8 +210,8 @@ fn stats(view: &NodeView, start_millis: u64) -> Stats {
     for (name, value) in view.shards().iter().flat_map(|shard| shard.each()) {
         *metrics.entry(name.to_owned()).or_default() += value;
     }
-    for (_, lane) in view.shards().iter().flat_map(|shard| shard.peers().all()) {
-        *metrics.entry("lane_bytes_sent".to_owned()).or_default() += lane.bytes_sent.read();
+    for (_, lane) in view.shards().iter().flat_map(|shard| shard.peers.all()) {
+        *metrics.entry("peer_bytes_sent".to_owned()).or_default() += lane.bytes_sent.read();
     }
     let known = view.groups().iter().filter(|g| view.leader(g.id).is_some()).count() as u64;
     Stats { start_millis, known, metrics }

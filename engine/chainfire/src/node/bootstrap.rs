@@ -75,16 +75,6 @@ pub fn bootstrap_from_snapshot(
     Ok(index)
 }
 
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub fn found(
-    config: &NodeConfig,
-    snapshot: impl Read,
-    rewrite: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
-) -> Result<Index, BootstrapError> {
-    bootstrap_from_snapshot(config, snapshot, rewrite)
-}
-
 /// Returns the last index, and a checksum of the original chunks.
 fn copy(
     config: &NodeConfig,

@@ -187,7 +187,7 @@ impl<M: StateMachine> Host<M> {
         let reported = survey.versions(&state, previous);
         let versions = versions::resume(&config.data, &identity, previous, &reported);
         let Recovered { mut log, snapshot_dir, newest, core, machine } =
-            recover(&config, options.on_wal_corruption(), &mut identity, &incarnations, &*make)?;
+            recover(&config, options.on_wal_corruption, &mut identity, &incarnations, &*make)?;
         let mut files = StateFiles::new(&config.data);
         let started = incarnations.update(&mut files, Wait::UntilDurable, |file| {
             // A directory of the release lists no incarnation, but may be an old copy too.

@@ -44,7 +44,7 @@ use raft_core::{ConfStep, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::LocalSet;
 
-pub use bootstrap::{BootstrapError, bootstrap_from_snapshot, found};
+pub use bootstrap::{BootstrapError, bootstrap_from_snapshot};
 pub use config::NodeConfig;
 pub use error::{ChangeError, ChangeRefusal, ReadError, StartError, TransferError, WriteError};
 pub use health::{Condition, NodeHealth};
@@ -302,12 +302,6 @@ impl<M: StateMachine> RaftNode<M> {
     /// stopped.
     pub async fn set_peer_address(&self, node: NodeId, address: SocketAddr) {
         let _ = self.requests.send(Request::SetPeerAddress(node, address)).await;
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub async fn meet(&self, node: NodeId, address: SocketAddr) {
-        self.set_peer_address(node, address).await;
     }
 
     /// Adds a learner, which receives the log but does not vote. Returns once the change is

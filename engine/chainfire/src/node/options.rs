@@ -20,9 +20,8 @@ pub enum OnWalCorruption {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    pub on_log_damage: OnWalCorruption,
+    /// The response to corruption found at startup. Default: [`OnWalCorruption::Fail`].
+    pub on_wal_corruption: OnWalCorruption,
     /// The pace of the background check of the WAL and snapshots, which replaces corrupt files
     /// from the state in memory. Default: 8 MiB/s, every six hours.
     pub scrub: ScrubConfig,
@@ -36,11 +35,4 @@ pub struct NodeOptions {
     /// Members' peer addresses as `host:port`. They are resolved at each reconnect, and tried
     /// before the address in `members`, which may then have port 0. Default: none.
     pub host_names: std::collections::BTreeMap<raft_core::NodeId, String>,
-}
-
-impl NodeOptions {
-    wal::renamed_fields! {
-        /// The response to corruption found at startup. Default: [`OnWalCorruption::Fail`].
-        on_log_damage as on_wal_corruption, with_on_wal_corruption: OnWalCorruption;
-    }
 }

@@ -30,7 +30,7 @@ pub(super) struct Recovered<M> {
 /// Recovers the node's state. Blocks; call it in the runtime that will poll the WAL.
 pub(super) fn recover<M: StateMachine>(
     config: &NodeConfig,
-    on_damage: OnWalCorruption,
+    on_corruption: OnWalCorruption,
     identity: &mut Identity,
     incarnations: &Incarnations,
     make: &dyn Fn() -> M,
@@ -58,7 +58,7 @@ pub(super) fn recover<M: StateMachine>(
         );
         return Err(error);
     }
-    if on_damage == OnWalCorruption::Fail {
+    if on_corruption == OnWalCorruption::Fail {
         tracing::error!("set on_wal_corruption to \"repair\" to rebuild this node from its peers");
         return Err(error);
     }

@@ -16,7 +16,6 @@ use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece, TransferPhase};
 use raft_core::{GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use wal::alias::require_chunk;
 use wal::snapshot::{FileError, FileReader};
 
 use self::transfer::{RECEIVE_QUEUE_MAX, receive, send, verify};
@@ -205,7 +204,7 @@ impl Write for SyncingFile {
 /// Returns the next chunk of the snapshot in progress, and whether more follow.
 pub(crate) fn next_chunk(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
     let mut chunk = Vec::new();
-    let more = require_chunk(&mut chunk, |chunk| machine.snapshot_chunk(PIECE_BYTES_MAX, chunk));
+    let more = machine.snapshot_chunk(PIECE_BYTES_MAX, &mut chunk);
     (chunk, more)
 }
 

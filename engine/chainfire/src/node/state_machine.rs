@@ -5,7 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use raft_core::{LogId, NodeId};
-use wal::alias::{forward, missing_chunk};
 
 /// A replicated state machine. Every member has one instance.
 ///
@@ -31,9 +30,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Called after each batch of applied entries, at startup and after a snapshot is installed.
     /// Use it to notify observers once per batch.
-    fn on_batch_applied(&mut self) {
-        self.settled();
-    }
+    fn on_batch_applied(&mut self) {}
 
     /// Returns a member's peer address, if the replicated state records it. Polled once per second
     /// and after membership changes. If it returns `None`, the address must come from the
@@ -63,7 +60,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Required if `begin_snapshot` returns `true`: without it, each snapshot fails.
     fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
-        self.snapshot_piece(bytes, chunk)
+        let _ = (bytes, chunk);
+        panic!("begin_snapshot returned true, but snapshot_chunk is not implemented")
     }
 
     /// Called when a snapshot is aborted or cannot be written, to release its resources. Not called
@@ -77,7 +75,8 @@ pub trait StateMachine: Send + 'static {
     /// Return [`RestoreError`] if the chunk is invalid. This instance is then dropped, and the
     /// running state machine is unaffected.
     fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        self.restore_piece(chunk)
+        let _ = chunk;
+        Err(RestoreError("this state machine does not support snapshots"))
     }
 
     /// Called when this instance, restored from the leader's snapshot, replaces `previous`. Use it
@@ -86,35 +85,7 @@ pub trait StateMachine: Send + 'static {
     where
         Self: Sized,
     {
-        self.replaces(previous);
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn snapshot_piece(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
-        forward(self, || self.snapshot_chunk(bytes, chunk)).unwrap_or_else(missing_chunk)
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
-        forward(self, || self.restore_chunk(chunk))
-            .unwrap_or(Err(RestoreError("this state machine does not support snapshots")))
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn settled(&mut self) {
-        forward(self, || self.on_batch_applied());
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn replaces(&mut self, previous: Self)
-    where
-        Self: Sized,
-    {
-        forward(self, || self.inherit_from(previous));
+        let _ = previous;
     }
 }
 
@@ -127,39 +98,4 @@ pub struct RestoreError(pub &'static str);
 pub(super) fn query<T>(method: &str, call: impl FnOnce() -> T) -> Option<T> {
     let log = |_: &_| tracing::error!(method, "the state machine panicked; the node continues");
     catch_unwind(AssertUnwindSafe(call)).inspect_err(log).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::snapshots::next_chunk;
-
-    /// Uses the standard names, and lacks `snapshot_chunk`.
-    struct Batches(u64);
-
-    impl StateMachine for Batches {
-        type Reply = ();
-
-        fn apply(&mut self, _: LogId, _: &Bytes) {}
-        fn on_batch_applied(&mut self) {
-            self.0 += 1;
-        }
-        fn inherit_from(&mut self, previous: Self) {
-            self.0 += previous.0;
-        }
-    }
-
-    #[test]
-    fn released_names_reach_the_standard_methods() {
-        let mut machine = Batches(0);
-        machine.settled();
-        machine.replaces(Batches(10));
-        assert_eq!(machine.0, 11);
-    }
-
-    #[test]
-    #[should_panic(expected = "does not implement snapshot_chunk")]
-    fn a_snapshot_needs_snapshot_chunk() {
-        next_chunk(&mut Batches(0));
-    }
 }

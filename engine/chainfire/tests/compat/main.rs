@@ -4,7 +4,6 @@
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
 mod data;
-mod interface;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;

@@ -138,7 +138,7 @@ fn restore(file: &[u8]) -> List {
     let (mut reader, mut list) = (FileReader::new(file).unwrap(), List::default());
     let mut chunk = Vec::new();
     while reader.next(&mut chunk).unwrap() {
-        list.restore_piece(&chunk).unwrap();
+        list.restore_chunk(&chunk).unwrap();
     }
     list
 }
@@ -214,17 +214,20 @@ impl StateMachine for Calls {
     fn apply(&mut self, _: LogId, _: &Bytes) {
         self.0.push("apply");
     }
-    fn settled(&mut self) {
+    fn on_batch_applied(&mut self) {
         self.0.push("settled");
     }
     fn begin_snapshot(&mut self) -> bool {
         self.0.push("begin");
         true
     }
+    fn snapshot_chunk(&mut self, _: usize, _: &mut Vec<u8>) -> bool {
+        false
+    }
     fn end_snapshot(&mut self) {
         self.0.push("end");
     }
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), chainfire::RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), chainfire::RestoreError> {
         self.0.push("restore");
         if chunk.is_empty() { Err(chainfire::RestoreError("empty")) } else { Ok(()) }
     }
@@ -250,14 +253,14 @@ fn the_adapter_keeps_the_call_order_of_raft_node() {
     empty.apply(&mut engine::ApplyBatch::new(&entries, &mut engine::Replies::default()));
     // The first snapshot is abandoned, and the second is completed.
     assert!(empty.begin_snapshot() && empty.begin_snapshot());
-    assert!(!empty.snapshot_piece(1, &mut Vec::new()) && empty.begin_snapshot());
+    assert!(!empty.snapshot_chunk(1, &mut Vec::new()) && empty.begin_snapshot());
     assert_eq!((empty.command_version(&[7]), empty.digest()), (7, 8));
     let calls = ["settled", "apply", "apply", "settled", "begin", "end", "begin", "begin"];
     assert_eq!(empty.into_inner().0, calls);
 
     let mut restored = EngineAdapter::new(Calls::default());
-    assert_eq!(restored.restore_piece(b""), Err(engine::RestoreError("empty")));
-    restored.restore_piece(b"chunk").unwrap();
+    assert_eq!(restored.restore_chunk(b""), Err(engine::RestoreError("empty")));
+    restored.restore_chunk(b"chunk").unwrap();
     restored.installed();
     restored.read(b"", &mut Vec::new());
     assert_eq!(restored.into_inner().0, ["restore", "restore", "settled"]);

@@ -124,7 +124,7 @@ async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
     let joining = NodeConfig { join: true, ..config(4, &all, dir.path()) };
     let joiner = start(joining).await;
     for node in &nodes {
-        node.meet(NodeId(4), all[&NodeId(4)]).await;
+        node.set_peer_address(NodeId(4), all[&NodeId(4)]).await;
     }
     nodes[0].add_learner(NodeId(4)).await.unwrap();
     wait_for_async("the learner catches up", || async { items(&joiner).await.len() == 50 }).await;

@@ -13,7 +13,7 @@ use wal::snapshot::{FileReader, FileWriter};
 use crate::support::cluster::Kind::ChainFire;
 use crate::support::cluster::{Cluster, salvage};
 
-const REPAIR: &str = "on_log_damage = 'repair'";
+const REPAIR: &str = "on_wal_corruption = 'repair'";
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();

@@ -60,14 +60,12 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
 }
 
 #[test]
-fn bootstrap_and_its_alias_reject_a_used_directory() {
-    use chainfire::{BootstrapError, FoundError, NodeConfig, NodeId};
+fn bootstrap_rejects_a_used_directory() {
+    use chainfire::{BootstrapError, NodeConfig, NodeId};
 
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("wal")).unwrap();
     let config = NodeConfig::new(NodeId(1), [].into(), dir.path());
     let result = chainfire::bootstrap_from_snapshot(&config, std::io::empty(), |_| Ok(()));
     assert!(matches!(result, Err(BootstrapError::InUse(path)) if path == dir.path()));
-    let result = chainfire::found(&config, std::io::empty(), |_| Ok(()));
-    assert!(matches!(result, Err(FoundError::InUse(path)) if path == dir.path()));
 }

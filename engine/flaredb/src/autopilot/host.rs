@@ -2,21 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use autopilot::host::{Cluster, Host, Keys, ReportFormat};
+use autopilot::host::{Cluster, Host, Keys};
 use autopilot::message::GroupUsage;
 use autopilot::register::{Exchange, HeartbeatReply, Register};
 use engine::{GroupId, NodeId, NodeView, Op};
 use serde::de::DeserializeOwned;
 
 use super::reshard::{Handoffs, Step};
+use crate::kv::Answer;
 use crate::kv::handoff::{Control, heartbeat_query, register_entry};
-use crate::kv::{Answer, RELEASE_0_1_1};
-use crate::register::{AUTOPILOT_VERSION, FIRST_HOME, SECOND_HOME, home, may_be_home};
+use crate::register::{FIRST_HOME, home, may_be_home};
 use crate::slots::SlotSet;
 use crate::state::Server;
-
-/// The command version that every node needs before compact reports are sent.
-const COMPACT_VERSION: u8 = 14;
 
 pub(crate) type Usage = autopilot::message::Usage<SlotSet>;
 
@@ -72,16 +69,11 @@ impl Host<Handoffs> for Node<'_> {
             home: home(self.view),
             initial_groups: self.server.slots().groups(),
             replicas: self.server.wanted_voters(),
-            required_version: version_for(self.view),
         }
     }
 
     fn usage(&self) -> Usage {
         usage(self.server, self.view)
-    }
-
-    fn report_format(&self) -> ReportFormat {
-        report_format(self.server.command_version(self.view))
     }
 
     fn must_ask_for_record(&self, home: GroupId) -> bool {
@@ -90,16 +82,14 @@ impl Host<Handoffs> for Node<'_> {
         let may_have_stopped = view.shards().iter().any(|shard| shard.groups_faulted.read() > 0);
         let applies =
             votes == Some(true) && server.exchange().has_replica(home) && !may_have_stopped;
-        // A node without a replica may not know the leader. Forwarding then searches for it.
-        let leader_version = view.leader(home).and_then(|leader| view.command_version(leader));
-        !applies && votes.is_some() && leader_version.is_none_or(|known| known >= AUTOPILOT_VERSION)
+        !applies && votes.is_some()
     }
 
     fn execute(&mut self, _: GroupId, step: &Step) -> Option<Op> {
         let Step::Handoff { to, range, retire } = *step;
         let (to, batch_bytes) = (GroupId(to), Control::BATCH_BYTES);
         let start = Control::Start { to, range, retire, batch_bytes };
-        Some(Op::Write(start.encode_for(self.server.command_version(self.view))))
+        Some(Op::Write(start.encode()))
     }
 
     fn heartbeat(node: NodeId, report: &[u8]) -> Op {
@@ -143,16 +133,6 @@ pub(crate) fn usage(server: &Server, view: &NodeView) -> Usage {
         memory_limit: server.memory_limit().unwrap_or(0),
         groups,
     }
-}
-
-/// Returns the command version that a node needs to send heartbeats to the current home.
-pub(crate) fn version_for(view: &NodeView) -> u8 {
-    let is_second = home(view).is_some_and(|home| home.number() == SECOND_HOME.number());
-    if is_second { RELEASE_0_1_1 } else { AUTOPILOT_VERSION }
-}
-
-pub(super) fn report_format(command_version: u8) -> ReportFormat {
-    if command_version < COMPACT_VERSION { ReportFormat::Json } else { ReportFormat::Compact }
 }
 
 pub(super) fn from_json<T: DeserializeOwned>(reply: &[u8]) -> Option<T> {

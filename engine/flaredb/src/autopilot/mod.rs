@@ -14,7 +14,7 @@ pub use autopilot::{Move, Policy, Reason, Record, Reshard};
 use engine::{GroupId, NodeView, Op, Outcome};
 
 use self::host::Node;
-pub(crate) use self::host::{Usage, usage, version_for};
+pub(crate) use self::host::{Usage, usage};
 use self::reshard::Handoffs;
 use crate::state::Server;
 

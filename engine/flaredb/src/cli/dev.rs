@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use engine::{ForeignDirectory, StartError, check_data_directory};
+use server_common::address::{Address, NodeAddresses};
 use server_common::print_line;
 
 use crate::cli::load::{self, LoadError};
-use crate::config::{Config, ConfigError, NodeEntry, NumberOrWord, Partial};
+use crate::config::{Config, ConfigError, NumberOrWord, Sources, Values};
 use crate::server::node::Node;
 use crate::state::topology::Health;
 
@@ -25,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `flaredb dev`.
 #[derive(Clone, Debug, Args)]
-pub struct DevOptions {
+pub(crate) struct DevOptions {
     /// Number of nodes, 1 to 9
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
@@ -62,7 +63,7 @@ impl DevOptions {
 
 /// Why `flaredb dev` failed. Any nodes it started have been stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum DevError {
+pub(crate) enum DevError {
     /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -146,7 +147,7 @@ impl Drop for DataDir {
 ///
 /// # Errors
 /// See [`DevError`].
-pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
+pub(crate) fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
     let dir = DataDir::open(options.data.as_deref())?;
     let ids = 1..=u64::from(options.nodes);
     let mut configs =
@@ -210,28 +211,26 @@ fn config(options: &DevOptions, id: u64, dir: &Path) -> Result<Config, DevError>
     let last = options.port.checked_add(options.nodes).ok_or(DevError::Port(options.port))?;
     last.checked_add(PEER_PORT_GAP).ok_or(DevError::Port(options.port))?;
     let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let nodes = (0..options.nodes).map(|place| NodeEntry {
+    let nodes = (0..options.nodes).map(|place| NodeAddresses {
         id: u64::from(place) + 1,
-        peer: local(options.port + place + PEER_PORT_GAP),
-        client: local(options.port + place),
+        peer: Address::Ip(local(options.port + place + PEER_PORT_GAP)),
+        client: Address::Ip(local(options.port + place)),
     });
-    let flags = Partial {
+    let values = Values {
         node: Some(id),
         cluster: Some("dev".into()),
         nodes: Some(nodes.collect()),
         data: Some(dir.join(format!("node-{id}"))),
-        cores: Some(NumberOrWord::Number(options.cores_per_node())),
+        cores: NumberOrWord::Number(options.cores_per_node()),
         groups: options.groups,
-        read_leases: Some(options.read_leases),
+        read_leases: options.read_leases,
         http: Some(local(options.port + id as u16 - 1 + HTTP_PORT_GAP)),
+        standalone: (id == 1).then(|| local(0)),
         // The nodes share the machine's cores, so none may claim one for itself.
-        pin: Some(false),
-        ..Partial::default()
+        pin: false,
+        ..Values::default()
     };
-    let none = Partial::default();
-    let mut config = Config::merge(&none, &none, &flags)?.with_cgroup_limit(options.nodes.into());
-    config.standalone = (id == 1).then(|| local(0));
-    Ok(config)
+    Ok(Config::new(Sources::of(values))?.with_cgroup_limit(options.nodes.into()))
 }
 
 fn wait_until_ready(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {

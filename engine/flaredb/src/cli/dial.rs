@@ -29,7 +29,7 @@ pub(super) const STORED_KEYS: &[u8] = b"FLARE.STOREDKEYS";
 
 /// TLS options for connecting to nodes, named as in `redis-cli`.
 #[derive(Clone, Debug, Args)]
-pub struct DialOptions {
+pub(crate) struct DialOptions {
     /// Connect with TLS and verify nodes against these CA certificates (PEM)
     #[arg(long, value_name = "FILE", global = true)]
     #[arg(help_heading = "TLS options")]
@@ -67,7 +67,7 @@ impl NodeAddress {
 
 /// Why the TLS options or credentials are unusable. No connection was attempted.
 #[derive(Debug, thiserror::Error)]
-pub enum DialError {
+pub(crate) enum DialError {
     /// An option was given without another that it requires.
     #[error("--cert and --key must be given together, and --cert and --sni require --cacert")]
     Options,
@@ -86,7 +86,7 @@ pub enum DialError {
 
 /// Opens connections with a fixed TLS configuration and password. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Dialer {
+pub(crate) struct Dialer {
     /// `None` stands for the default user.
     user: Option<String>,
     password: Option<String>,
@@ -124,7 +124,7 @@ impl DialOptions {
     ///
     /// # Errors
     /// See [`DialError`].
-    pub fn dialer(&self) -> Result<Dialer, DialError> {
+    pub(crate) fn dialer(&self) -> Result<Dialer, DialError> {
         self.dialer_with(std::env::var("FLAREDB_USER").ok(), password_from("FLAREDB_PASSWORD")?)
     }
 
@@ -214,7 +214,7 @@ impl Dialer {
     /// # Errors
     /// Fails if the node is unreachable, uses another protocol, rejects the password or belongs to
     /// another cluster.
-    pub fn dial(&self, addr: SocketAddr) -> io::Result<Dialed> {
+    pub(crate) fn dial(&self, addr: SocketAddr) -> io::Result<Dialed> {
         let mut dialed = self.log_in(addr)?;
         if let Some(ours) = &self.cluster_uuid {
             let identity = dialed.identity()?;
@@ -303,7 +303,7 @@ fn refused(text: &[u8]) -> io::Error {
 
 /// A connection to the client port of a node.
 #[derive(Debug)]
-pub struct Dialed {
+pub(crate) struct Dialed {
     stream: BlockingStream,
     /// Bytes that have been received but not yet parsed.
     input: BytesMut,
@@ -324,7 +324,7 @@ impl Dialed {
     ///
     /// # Errors
     /// Fails if the connection breaks or times out. The command may have been applied.
-    pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+    pub(crate) fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut output = Vec::new();
         put_command(&mut output, words);
         self.send(&output)?;
@@ -335,7 +335,7 @@ impl Dialed {
     ///
     /// # Errors
     /// Fails if the connection breaks or times out, or the reply is malformed.
-    pub fn hear(&mut self) -> io::Result<Reply> {
+    pub(crate) fn hear(&mut self) -> io::Result<Reply> {
         loop {
             if let Some((reply, length)) = Reply::parse(&self.input).map_err(io::Error::other)? {
                 self.input.advance(length);
@@ -372,7 +372,7 @@ impl Dialed {
     ///
     /// # Errors
     /// Fails on an error reply or a connection failure.
-    pub fn tell(&mut self, words: &[&[u8]]) -> io::Result<()> {
+    pub(crate) fn tell(&mut self, words: &[&[u8]]) -> io::Result<()> {
         match self.ask(words)? {
             Reply::Error(text) => Err(refused(&text)),
             _ => Ok(()),
@@ -383,7 +383,7 @@ impl Dialed {
     ///
     /// # Errors
     /// Fails if the connection breaks or times out.
-    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.send(bytes)
     }
 }

@@ -22,7 +22,7 @@ const SLOW_NET: Duration = Duration::from_millis(50);
 
 /// Arguments of `flaredb selftest`.
 #[derive(Clone, Debug, Args)]
-pub struct SelftestOptions {
+pub(crate) struct SelftestOptions {
     #[command(subcommand)]
     command: Test,
 }
@@ -52,7 +52,7 @@ Append _FILE to the name of a password variable to read the password from a file
 
 /// Why a measurement failed.
 #[derive(Debug, thiserror::Error)]
-pub enum SelftestError {
+pub(crate) enum SelftestError {
     /// The directory is not writable.
     #[error("cannot write to directory {folder}: {error}")]
     Folder {
@@ -81,7 +81,7 @@ pub enum SelftestError {
 ///
 /// # Errors
 /// See [`SelftestError`].
-pub fn run(options: &SelftestOptions) -> Result<(), SelftestError> {
+pub(crate) fn run(options: &SelftestOptions) -> Result<(), SelftestError> {
     match &options.command {
         Test::Disk { folder } => disk(folder),
         Test::Net { nodes, dial } => {

@@ -25,7 +25,7 @@ impl StartOptions {
         let file = self.config.as_deref().map(Sources::from_file).transpose()?;
         let mut sources = file.unwrap_or_default();
         for (name, value) in BTreeMap::from_iter(std::env::vars_os()) {
-            sources.read_variable(&name, &value, |_| true)?;
+            sources.read_variable(&name, &value)?;
         }
         if let Some((_, flags)) = command_line.subcommand() {
             sources.read_flags(flags)?;

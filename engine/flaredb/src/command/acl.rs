@@ -33,7 +33,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .run(cat),
     admin("deluser", -3)
         .docs("username ...", "Deletes users and closes their connections on all nodes.")
-        .run(|call| submit(call, Change::Delete(call.args.from(2).map(Vec::from).collect()))),
+        .run(|call| submit(Change::Delete(call.args.from(2).map(Vec::from).collect()))),
     admin("dryrun", -4)
         .docs("username command [argument ...]", "Tells whether a user may run a command.")
         .run(dry_run),
@@ -53,7 +53,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .docs("username [rule ...]", "Creates or changes a user on all nodes.")
         .run(|call| {
             let change = Change::set(call.args.at(2), call.args.from(3), check_rule);
-            submit(call, change.map_err(CommandError::formatted)?)
+            submit(change.map_err(CommandError::formatted)?)
         }),
     admin("users", 2).summary("Lists the names of the users.").run(|call| {
         let users = call.server().users();
@@ -65,13 +65,8 @@ const SUBCOMMANDS: &[Spec] = &[
     }),
 ];
 
-fn submit(call: &Call<'_>, change: Change) -> CommandResult {
-    match call.server().node_without_users(call.view) {
-        Some(node) => Err(CommandError::formatted(format!(
-            "ERR node {node} runs an older version that does not support users; upgrade it first"
-        ))),
-        None => Ok(Action::ChangeUsers(Box::new(change))),
-    }
+fn submit(change: Change) -> CommandResult {
+    Ok(Action::ChangeUsers(Box::new(change)))
 }
 
 fn write_all(writer: &mut Writer<'_>, items: impl IntoIterator<Item: AsRef<[u8]>>) {

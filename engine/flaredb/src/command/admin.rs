@@ -93,9 +93,6 @@ const SUBCOMMANDS: &[Spec] = &[
     Meta::sub("sync", 3)
         .docs("group", "Updates this node's slot table from the group's leader.")
         .run(handoffs::sync),
-    Meta::sub("upgraded", 2)
-        .summary("Checks that every node supports slot handoffs.")
-        .run(handoffs::upgraded),
     Meta::sub("ownership", 3)
         .docs("group", "Returns a group's slots and handoffs as JSON.")
         .run(handoffs::ownership),

@@ -4,7 +4,7 @@ use engine::{GroupId, Op};
 
 use super::admin::number;
 use super::{Action, Call, CommandError, CommandResult, Merge, Target};
-use crate::autopilot::{Record, check_policy, usage, version_for};
+use crate::autopilot::{Record, check_policy, usage};
 use crate::kv::handoff::{heartbeat_query, register_entry};
 use crate::register::{Register, home};
 
@@ -31,9 +31,6 @@ fn set(call: &Call<'_>) -> CommandResult {
     let invalid = |why| CommandError::formatted(format!("ERR invalid autopilot record: {why}"));
     let record = Record::parse(&String::from_utf8_lossy(call.args.at(4))).map_err(invalid)?;
     check_policy(&record.policy).map_err(invalid)?;
-    if version == 0 {
-        check_versions(call)?;
-    }
     ask_home(call, Op::Write(register_entry(&Register { version, value: record.encode() })))
 }
 
@@ -45,24 +42,4 @@ fn ask_home(call: &Call<'_>, op: Op) -> CommandResult {
         return Err(CommandError::of(text));
     };
     Ok(Action::FanOut(Target::Leader(GroupId(home.number())), Merge::One, op))
-}
-
-/// A node of an older version could not apply the record, and would send no heartbeats.
-fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    let view = call.view;
-    for node in view.nodes().iter().map(|node| node.id).filter(|node| *node != view.node()) {
-        let text = match view.command_version(node) {
-            Some(version) if version >= version_for(view) => continue,
-            Some(_) => format!(
-                "ERR node {node} runs an older version that does not support the autopilot; \
-                 upgrade it first"
-            ),
-            None => format!(
-                "ERR node {node} is down and its version is unknown; start it or remove it before \
-                 the autopilot is first turned on"
-            ),
-        };
-        return Err(CommandError::formatted(text));
-    }
-    Ok(())
 }

@@ -7,9 +7,9 @@ use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::script::ScriptCall;
 use crate::kv::types::sort::first_lookup;
 use crate::kv::types::{CommandId, Family, Operation};
-use crate::kv::{Answer, GROUPS_VERSION, RELEASE_0_1_1};
+use crate::kv::{Answer, GROUPS_VERSION};
 use crate::resp::{Args, Version};
-use crate::spec::{BULK, GROUPS, Keys, Meta, SIZED, tip};
+use crate::spec::{BULK, Keys, Meta, SIZED, tip};
 
 const XINFO: &[Spec] = &[
     Meta::sub("stream", -3).docs("key [FULL [COUNT count]]", "Describes a stream.").run(run),
@@ -64,12 +64,6 @@ pub(super) const fn row(id: CommandId) -> (Category, Spec) {
         _ => meta.run(run),
     };
     spec.collection = Some(id);
-    spec.version = match id.command().since() {
-        since @ RELEASE_0_1_1.. => since,
-        GROUPS_VERSION => RELEASE_0_1_1,
-        _ if meta.has(GROUPS) => RELEASE_0_1_1,
-        _ => 0,
-    };
     (category, spec)
 }
 
@@ -77,9 +71,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     let Some(mut id) = call.spec.collection else {
         unreachable!("only collections use this handler")
     };
-    check_versions(call)?;
     if id.command().since() > GROUPS_VERSION {
-        check_own_version(call)?;
         let is_storing = matches!(call.spec.keys, Keys::Storing { .. });
         if is_storing && call.spec.key_positions(&call.args).count() == 1 {
             id = id.without_store().unwrap_or(id);
@@ -87,21 +79,15 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     }
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
     let parameter = || match id.command().has(SIZED) {
-        true => call.session.server().string_bytes_max(call.view),
+        true => call.session.server().string_bytes_max(),
         false => call.session.next_seed(call.micros),
     };
     let mut data = Operation::encode(id, is_resp3, parameter, now, call.args.from(1));
-    if call.spec.has(BULK) && call.server().supports_0_1_1(call.view) {
+    if call.spec.has(BULK) {
         data = Operation::with_bulk_limits(data);
     }
-    if id.command().since() == GROUPS_VERSION {
-        check_group_versions(call)?;
-    } else if Operation::may_see_groups(id, &data) {
-        // Before version 12 no group exists. From then on, ignoring one could trim unread entries.
-        if !call.server().is_before(GROUPS_VERSION, call.view) {
-            check_group_versions(call)?;
-            data = Operation::seeing_groups(data);
-        }
+    if id.command().since() != GROUPS_VERSION && Operation::may_see_groups(id, &data) {
+        data = Operation::seeing_groups(data);
     }
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));
@@ -113,7 +99,6 @@ fn sort(call: &mut Call<'_>) -> CommandResult {
     if first_lookup(call.args.len(), &|at| call.args.at(at)).is_none() {
         return run(call);
     }
-    check_own_version(call)?;
     let keys = call.spec.key_positions(&call.args).map(|at| call.args.at(at)).collect();
     let args = call.args.from(1).collect();
     call.write_encoded(ScriptCall { keys, args, is_sort: true, ..on_behalf_of(call) }.encode())
@@ -123,25 +108,6 @@ fn bitfield_key_use(args: &Args<'_>) -> &'static str {
     let is_change =
         |word: &[u8]| word.eq_ignore_ascii_case(b"set") || word.eq_ignore_ascii_case(b"incrby");
     if args.from(2).any(is_change) { "RW access update" } else { "RO access" }
-}
-
-fn check_own_version(call: &Call<'_>) -> Result<(), CommandError> {
-    let outdated = call.server().node_without(call.spec.version, call.view);
-    let name = || call.spec.name.to_ascii_uppercase();
-    outdated.map_or(Ok(()), |outdated| Err(CommandError::unsupported_by(outdated, &name())))
-}
-
-/// Handoffs and transactions can take a collection or query to any node, so all must support them.
-pub(super) fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    let outdated = call.server().node_without_collections(call.view);
-    let feature = "lists, sets, sorted sets and streams";
-    outdated.map_or(Ok(()), |outdated| Err(CommandError::unsupported_by(outdated, feature)))
-}
-
-/// Like [`check_versions`], for consumer groups.
-pub(super) fn check_group_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    let outdated = call.server().node_without(RELEASE_0_1_1, call.view);
-    outdated.map_or(Ok(()), |it| Err(CommandError::unsupported_by(it, "consumer groups")))
 }
 
 /// The error for a command that cannot be routed, in the words of its implementation.

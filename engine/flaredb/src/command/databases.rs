@@ -2,14 +2,12 @@
 
 use std::borrow::Cow;
 
-use engine::NodeView;
-
 use super::session::Session;
 use super::{Call, CommandError, CommandResult, Role, Spec};
 use crate::config::tuning::Tunable;
 use crate::config::{COMPUTED_BYTES_MAX, RESTORE_ROOM_BYTES};
 use crate::database::{Database, PREFIX_BYTES};
-use crate::kv::{RELEASE_0_1_1, Write};
+use crate::kv::Write;
 use crate::resp::number::parse_i64;
 use crate::resp::{KeptArgs, Limits};
 use crate::spec::{
@@ -21,12 +19,10 @@ pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
         .docs("database", "Selects a database. The cluster port has only database 0.")
         .import(ImportRule::Select)
         .run(select)
-        .role(Role::Select)
-        .since(RELEASE_0_1_1),
+        .role(Role::Select),
     Meta::new("flare.storedkeys", 1, Keys::None, LOADING | STALE | NO_SCRIPT | NO_QUEUE | ADMIN)
         .summary("Selects all databases, with keys in their stored form, and returns their number.")
-        .run(select_all)
-        .since(RELEASE_0_1_1),
+        .run(select_all),
 ];
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("move", 3, Keys::FIRST, WRITE | FAST)
@@ -74,7 +70,6 @@ impl Session {
     pub(crate) fn database_named(
         &self,
         word: &[u8],
-        view: &NodeView,
         refusal: CommandError,
     ) -> Result<Database, CommandError> {
         let number = parse_i64(word).ok_or(CommandError::NOT_AN_INTEGER)?;
@@ -87,23 +82,17 @@ impl Session {
         let count = self.server().tuning().get(Tunable::Databases);
         let number = u64::try_from(number).ok().filter(|_| i64::from(number) < count);
         let database = number.and_then(Database::new).ok_or(CommandError::BAD_DB)?;
-        self.check_database_support(view).map(|()| database)
-    }
-
-    fn check_database_support(&self, view: &NodeView) -> Result<(), CommandError> {
-        let outdated = self.server().node_without(RELEASE_0_1_1, view);
-        outdated.map_or(Ok(()), |it| Err(CommandError::unsupported_by(it, "numbered databases")))
+        Ok(database)
     }
 }
 
 fn select(call: &mut Call<'_>) -> CommandResult {
-    let database = call.session.database_named(call.args.at(1), call.view, CommandError::SELECT)?;
+    let database = call.session.database_named(call.args.at(1), CommandError::SELECT)?;
     call.session.select(database);
     call.status("OK")
 }
 
 fn select_all(call: &mut Call<'_>) -> CommandResult {
-    call.session.check_database_support(call.view)?;
     call.session.select(Database::ALL);
     call.reply_integer(call.server().tuning().get(Tunable::Databases))
 }
@@ -112,7 +101,7 @@ fn move_key(call: &mut Call<'_>) -> CommandResult {
     if !call.session.has_databases {
         return Err(CommandError::MOVE);
     }
-    let database = call.session.database_named(call.args.at(2), call.view, CommandError::MOVE)?;
+    let database = call.session.database_named(call.args.at(2), CommandError::MOVE)?;
     let key = call.args.at(1);
     match database.qualify(Database::split(key).1) {
         to if *to == *key => Err(CommandError::SAME_KEY),

@@ -4,26 +4,25 @@ use bytes::Bytes;
 use engine::Op;
 
 use super::sizes::is_readable_entry;
-use super::{
-    Action, Call, CommandError, CommandResult, FIELD_DEADLINE_MAX, Spec, Transform, collections,
-};
+use super::{Action, Call, CommandError, CommandResult, FIELD_DEADLINE_MAX, Spec, Transform};
 use crate::command::session::Transaction;
 use crate::kv::entry::{
     ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
     transaction,
 };
+use crate::kv::ordered;
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Object, Value, parse_object};
 use crate::resp::Limits;
-use crate::spec::{COLLECTIONS, DANGEROUS, DENY_OOM, ImportRule, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{DANGEROUS, DENY_OOM, ImportRule, Keys, Meta, READ, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("dump", 2, Keys::FIRST, READ)
         .docs("key", "Serializes a value in the Redis format.")
         .tips(&[tip::VARIES])
         .run(|call| call.read(&Query::Dump(call.args.at(1)))),
-    Meta::new("restore", -4, Keys::FIRST, WRITE | DENY_OOM | COLLECTIONS | DANGEROUS)
+    Meta::new("restore", -4, Keys::FIRST, WRITE | DENY_OOM | DANGEROUS)
         .docs(
             "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
             "Creates a key from a DUMP payload.",
@@ -90,7 +89,7 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
                 return Err(CommandError::LONG_RESTORE);
             }
             let pairs = fields.iter().flat_map(|field| [&field.name[..], &field.value]);
-            steps.push(call.ordered(hash_set(now, key, pairs, HashSet::Status)));
+            steps.push(ordered(hash_set(now, key, pairs, HashSet::Status)));
             for field in &fields {
                 let Some(at) = field.deadline else { continue };
                 let (at, name) = (Life::At(at as i64), [&field.name[..]].into_iter());
@@ -100,10 +99,6 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
         }
         Object::Basic(Value::Other(kind)) => return Err(CommandError::other_type(kind)),
         collection => {
-            collections::check_versions(call)?;
-            if matches!(&collection, Object::Stream(stream) if !stream.groups().is_empty()) {
-                collections::check_group_versions(call)?;
-            }
             add_collection(&mut steps, key, &collection, now, call.server().limits())?;
         }
     }

@@ -3,8 +3,6 @@
 
 use std::borrow::Cow;
 
-use engine::NodeId;
-
 use crate::kv::{LONG_STRING, glob};
 
 pub(crate) const ENTRY_TOO_LARGE: &str =
@@ -241,22 +239,6 @@ impl CommandError {
         Self::owned(text)
     }
 
-    /// Keys are in several slots, but `node` may not support that.
-    pub(crate) fn cross_slot(node: NodeId, is_version_known: bool) -> Self {
-        let why = version_problem(is_version_known);
-        Self::formatted(format!(
-            "CROSSSLOT Keys in request don't hash to the same slot, and node {node} {why}"
-        ))
-    }
-
-    /// A feature would be used before every node supports it.
-    pub(crate) fn unsupported_by((node, is_version_known): (NodeId, bool), feature: &str) -> Self {
-        let why = version_problem(is_version_known);
-        // A node that has just started has not heard from its peers yet, so clients should retry.
-        let code = if is_version_known { "ERR" } else { "CLUSTERDOWN" };
-        Self::formatted(format!("{code} all nodes must support {feature}, but node {node} {why}"))
-    }
-
     /// The reply to an EXEC that is refused with this error.
     pub(crate) fn aborting(&self) -> Self {
         Self::owned([b"EXECABORT Transaction discarded because of: ", self.text()].concat())
@@ -281,11 +263,4 @@ impl CommandError {
 fn cut(word: &[u8], length: usize) -> &[u8] {
     let end = word.iter().take(length).position(|b| *b == 0);
     &word[..end.unwrap_or(word.len().min(length))]
-}
-
-fn version_problem(is_version_known: bool) -> &'static str {
-    match is_version_known {
-        true => "runs an older version; upgrade it first",
-        false => "is down and its version is unknown; start it or remove it first",
-    }
 }

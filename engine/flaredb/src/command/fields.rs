@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::strings::ExpiryUnit;
 use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire, hash_set_for};
+use crate::kv::ordered;
 use crate::kv::query::{LifeUnit, hash_lives, hash_many};
 use crate::resp::number::parse_i64;
 use crate::spec::{DENY_OOM, FAST, ImportRule, Keys, Meta, READ, RETURNS, WRITE, tip};
@@ -272,6 +273,6 @@ fn hsetex(call: &mut Call<'_>) -> CommandResult {
     let Options { life, present, fields, .. } = options(call, 2, FieldCommand::Set)?;
     let (key, pairs) = (call.args.at(1), call.args.from(fields.start).take(fields.len()));
     let life = life.unwrap_or(Life::Forever);
-    let entry = call.ordered(hash_set_for(call.now, key, pairs, life, present));
+    let entry = ordered(hash_set_for(call.now, key, pairs, life, present));
     call.write_encoded(entry)
 }

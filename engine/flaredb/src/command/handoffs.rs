@@ -5,7 +5,6 @@ use engine::{GroupId, Op};
 
 use super::admin::number;
 use super::{Action, Call, CommandError, CommandResult, Merge, Target};
-use crate::kv::HANDOFF_VERSION;
 use crate::kv::handoff::{Control, Inspect};
 use crate::slots::SlotRange;
 
@@ -67,48 +66,12 @@ pub(super) fn adopt(call: &mut Call<'_>) -> CommandResult {
     control(call, Control::Adopt { range, epoch })
 }
 
-/// UPGRADED
-pub(super) fn upgraded(call: &mut Call<'_>) -> CommandResult {
-    check_versions(call)?;
-    call.status("OK")
-}
-
 fn control(call: &Call<'_>, control: Control) -> CommandResult {
-    // A cancellation must work while nodes are down, but is a new command like the others.
-    let group = GroupId(number(call, 2)?).number();
-    let is_active =
-        call.server().active_handoffs().iter().any(|s| GroupId(s.group).number() == group);
-    if !(control == Control::Cancel && is_active) {
-        check_versions(call)?;
-    }
-    let version = call.server().command_version(call.view);
-    ask_leader(call, Op::Write(control.encode_for(version)))
+    ask_leader(call, Op::Write(control.encode()))
 }
 
 fn ask_leader(call: &Call<'_>, op: Op) -> CommandResult {
     Ok(Action::FanOut(Target::Leader(existing_group(call, 2)?), Merge::One, op))
-}
-
-/// Every node routes by the slot table, so all must support handoffs, whatever replicas they have.
-/// Once a slot has moved, that has been established for the nodes that are down.
-fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    let view = call.view;
-    let nodes = view.nodes();
-    for node in nodes.iter().map(|node| node.id).filter(|node| *node != view.node()) {
-        let text = match view.command_version(node) {
-            Some(version) if version < HANDOFF_VERSION => format!(
-                "ERR node {node} runs an older version that does not support slot handoffs; \
-                 upgrade it first"
-            ),
-            None if call.server().slot_table().is_initial() => format!(
-                "ERR node {node} is down and its version is unknown; start it or remove it before \
-                 the first slot handoff"
-            ),
-            _ => continue,
-        };
-        return Err(CommandError::formatted(text));
-    }
-    Ok(())
 }
 
 /// The full ID of the group that an argument names. Generation 0 stands for the current one.

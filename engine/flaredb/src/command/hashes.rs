@@ -5,6 +5,7 @@ use engine::Op;
 use super::keys::scan_options;
 use super::{Action, Call, CommandError, CommandResult, Spec, Transform};
 use crate::kv::entry::{HashSet, hash_remove, hash_set};
+use crate::kv::ordered;
 use crate::kv::query::{Drawn, FieldAsk, HashPart, hash_many};
 use crate::kv::{Query, Write, hash};
 use crate::resp::number::parse_u64;
@@ -81,7 +82,7 @@ fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
     if call.args.len() % 2 == 1 {
         return Err(CommandError::arity(call.spec.name));
     }
-    let entry = call.ordered(hash_set(call.now, call.args.at(1), call.args.from(2), how));
+    let entry = ordered(hash_set(call.now, call.args.at(1), call.args.from(2), how));
     call.write_encoded(entry)
 }
 
@@ -100,12 +101,12 @@ fn hdel(call: &mut Call<'_>) -> CommandResult {
 fn hincrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(3)?;
     let write = Write::HashAdd { key: call.args.at(1), field: call.args.at(2), delta };
-    call.write_encoded(call.ordered(write.encode(call.now)))
+    call.write_encoded(ordered(write.encode(call.now)))
 }
 
 fn hincrbyfloat(call: &mut Call<'_>) -> CommandResult {
     let (key, field, delta) = (call.args.at(1), call.args.at(2), call.args.at(3));
-    call.write_encoded(call.ordered(Write::HashAddFloat { key, field, delta }.encode(call.now)))
+    call.write_encoded(ordered(Write::HashAddFloat { key, field, delta }.encode(call.now)))
 }
 
 /// HRANDFIELD key [count [WITHVALUES]]; a negative count may give the same field twice.

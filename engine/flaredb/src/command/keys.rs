@@ -8,7 +8,7 @@ use crate::kv::databases::in_database;
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
-use crate::kv::{Query, RELEASE_0_1_1, Write, hash, large_copy};
+use crate::kv::{Query, Write, hash, large_copy};
 use crate::resp::number::parse_u64;
 use crate::spec::{DANGEROUS, DENY_OOM, FAST, ImportRule, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
@@ -183,7 +183,7 @@ fn copy(call: &mut Call<'_>) -> CommandResult {
             // Redis Cluster checks the range of its 16 databases first.
             let is_in_range = matches!(parse_u64(word), Some(..16));
             let refusal = if is_in_range { CommandError::COPY_DB } else { CommandError::BAD_DB };
-            database = Some(call.session.database_named(word, call.view, refusal)?);
+            database = Some(call.session.database_named(word, refusal)?);
         } else {
             return Err(CommandError::SYNTAX);
         }
@@ -194,8 +194,7 @@ fn copy(call: &mut Call<'_>) -> CommandResult {
         to if *to == *key => Err(CommandError::SAME_KEY),
         to => {
             let entry = Write::Copy { key, to: &to, replace }.encode(call.now);
-            let is_large = call.server().supports_large_values(call.view);
-            call.write_encoded(if is_large { large_copy(entry) } else { entry })
+            call.write_encoded(large_copy(entry))
         }
     }
 }
@@ -234,10 +233,7 @@ fn flush(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::SYNTAX);
     }
     check_slots_known(call)?;
-    // Until the upgrade is finished, there is only database 0.
-    let is_alone =
-        call.server().is_before(RELEASE_0_1_1, call.view) && !call.server().has_databases();
-    if call.spec.name == "flushdb" && !is_alone {
+    if call.spec.name == "flushdb" {
         let pattern = call.session.database().qualify_pattern(b"*").into();
         let scan = KeyScan { is_flush: true, ..KeyScan::matching(pattern, call.now) };
         return Ok(Action::KeyScan(scan));

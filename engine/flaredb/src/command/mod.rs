@@ -50,7 +50,7 @@ use crate::command::session::Session;
 use crate::database::Database;
 use crate::kv::databases::flush_page;
 use crate::kv::query::Only;
-use crate::kv::{Query, Write, names_of, names_of_marked, ordered, restored};
+use crate::kv::{Query, Write, names_of, names_of_marked, restored};
 use crate::resp::number::parse_i64;
 use crate::resp::{Args, Writer};
 use crate::state::Server;
@@ -259,11 +259,6 @@ impl Call<'_> {
 
     pub(crate) fn write_encoded(&self, entry: Bytes) -> CommandResult {
         Ok(Action::Keyed(Op::Write(entry)))
-    }
-
-    /// Returns the form of a hash write that keeps the order of fields, if all nodes have it.
-    pub(crate) fn ordered(&self, entry: Bytes) -> Bytes {
-        if self.server().supports_0_1_1(self.view) { ordered(entry) } else { entry }
     }
 
     pub(crate) fn read_encoded(&self, query: Bytes) -> CommandResult {

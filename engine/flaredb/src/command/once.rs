@@ -7,7 +7,7 @@ use super::session::Session;
 use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Spec, Target};
 use crate::acl::DEFAULT;
 use crate::kv::Write;
-use crate::kv::checked::{checked, is_checked};
+use crate::kv::checked::checked;
 use crate::resp::Args;
 use crate::resp::number::parse_u64;
 use crate::spec::{DENY_OOM, FAST, Keys, Meta, NO_SCRIPT, WRITE};
@@ -89,8 +89,7 @@ impl Once {
         let Self { session, write, first } = self.of_user(call.session)?;
         let wrap = |entry: &Bytes| {
             let once = Write::Once { session, write, first, entry }.encode(call.now);
-            let is_supported = is_checked(entry) || call.server().supports_0_1_1(call.view);
-            Op::Write(if is_supported { checked(once) } else { once })
+            Op::Write(checked(once))
         };
         Ok(match action {
             Action::Keyed(Op::Write(entry)) => Action::Keyed(wrap(&entry)),

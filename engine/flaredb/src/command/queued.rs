@@ -5,8 +5,7 @@ use bytes::Bytes;
 
 use super::scripts::on_behalf_of;
 use super::session::Queued;
-use super::{Action, Call, Category, CommandError, CommandResult, Spec, Transform};
-use crate::kv::RELEASE_0_1_1;
+use super::{Action, Call, Category, CommandResult, Spec, Transform};
 use crate::kv::script::ScriptCall;
 use crate::resp::Args;
 use crate::spec::{ADMIN, KEYSPACE, Keys, READ};
@@ -30,19 +29,11 @@ impl Call<'_> {
     /// Like [`Call::invoke`], for a command that joins a transaction.
     pub(crate) fn invoke_queued(&mut self) -> CommandResult {
         match self.invoke()? {
-            // The connection refuses a RESTORE that keeps its action.
-            Action::Transform(_, Transform::Restored) if self.check_evaluation().is_ok() => {
+            Action::Transform(_, Transform::Restored) => {
                 self.write_encoded(self.evaluated(self.spec, self.args))
             }
             action => Ok(action),
         }
-    }
-
-    /// Fails unless all nodes support the reads and the commit of an evaluation.
-    pub(super) fn check_evaluation(&self) -> Result<(), CommandError> {
-        let outdated = self.server().node_without(RELEASE_0_1_1, self.view);
-        let refusal = |node| CommandError::unsupported_by(node, "keyspace commands in MULTI");
-        outdated.map_or(Ok(()), |node| Err(refusal(node)))
     }
 
     /// Encodes the call that evaluates a command. Its permissions have been checked.

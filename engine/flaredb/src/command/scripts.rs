@@ -6,9 +6,7 @@ use flaredb_lua::{self as lua, Script};
 use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::kv::script::ScriptCall;
 use crate::resp::{Args, Version};
-use crate::spec::{
-    COLLECTIONS, Flags, ImportRule, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip,
-};
+use crate::spec::{Flags, ImportRule, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip};
 use crate::state::{Port, Server};
 
 const NO_SUCH_SCRIPT: CommandError =
@@ -20,7 +18,7 @@ const FLUSH_OPTION: CommandError =
     CommandError::of("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
 const NOT_BUSY: CommandError = CommandError::of("NOTBUSY No scripts in execution right now.");
 
-const EVAL: Flags = NO_SCRIPT | STALE | RETURNS | COLLECTIONS;
+const EVAL: Flags = NO_SCRIPT | STALE | RETURNS;
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("eval", -3, Keys::counted(2), EVAL)

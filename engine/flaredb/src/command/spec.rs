@@ -8,9 +8,7 @@ use crate::kv::types::CommandId;
 use crate::resp::Args;
 use crate::slots::slot_of;
 use crate::spec::acl::{Categories, category};
-use crate::spec::{
-    ADMIN, BLOCKING, COLLECTIONS, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT,
-};
+use crate::spec::{ADMIN, BLOCKING, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
 use crate::spec::{PUBSUB, READ, RETURNS, WRITE};
 use crate::state::pubsub::Kind;
 
@@ -93,8 +91,6 @@ pub(crate) struct Spec {
     /// The category of its table, also assigned by [`SPECS`](super::SPECS).
     pub(crate) category: Category,
     pub(crate) role: Role,
-    /// The command version that it may need, if that is 13 or later. Otherwise 0.
-    pub(crate) version: u8,
     /// Set for the commands that are logged as their arguments.
     pub(super) collection: Option<CommandId>,
     pub(super) subs: &'static [Spec],
@@ -118,7 +114,6 @@ impl Meta {
             number: 0,
             category: Category::Generic,
             role: Role::None,
-            version: 0,
             collection: None,
             subs: &[],
             key_use_by: None,
@@ -138,11 +133,6 @@ impl Deref for Spec {
 impl Spec {
     pub(super) const fn role(self, role: Role) -> Self {
         Self { role, ..self }
-    }
-
-    /// Makes it wait until it is known whether all nodes have a command version.
-    pub(super) const fn since(self, version: u8) -> Self {
-        Self { version, meta: self.meta.with_flags(COLLECTIONS), ..self }
     }
 
     pub(super) const fn subcommands(self, subs: &'static [Self]) -> Self {

@@ -246,14 +246,14 @@ fn getex(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn append(call: &mut Call<'_>) -> CommandResult {
-    let bytes_max = call.server().string_bytes_max(call.view);
+    let bytes_max = call.server().string_bytes_max();
     call.write(&Write::Append { key: call.args.at(1), tail: call.args.at(2), bytes_max })
 }
 
 fn setrange(call: &mut Call<'_>) -> CommandResult {
     let offset = u64::try_from(call.integer(2)?).map_err(|_| CommandError::BAD_OFFSET)?;
     let (key, part) = (call.args.at(1), call.args.at(3));
-    let bytes_max = call.server().string_bytes_max(call.view);
+    let bytes_max = call.server().string_bytes_max();
     call.write(&Write::SetRange { key, offset, part, bytes_max })
 }
 

@@ -11,7 +11,7 @@ use crate::command::session::{Queued, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::work::{TRANSACTION_WORK_MAX, WorkLimit, may_work_long, metered};
-use crate::kv::{NAMES_MARKER, WATCH_VERSION, query};
+use crate::kv::{NAMES_MARKER, query};
 use crate::resp::{Args, Version, Writer};
 use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
@@ -74,7 +74,6 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
         return run_locally(call, steps);
     }
     if steps.iter().any(Queued::uses_keyspace) {
-        call.check_evaluation()?;
         check_slots_known(call)?;
     }
     let (before, mut after_commit) = (call.session.database(), AfterCommit::default());
@@ -85,12 +84,9 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     call.session.after_commit = (!after_commit.is_empty()).then(|| Box::new(after_commit));
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
-    let server = call.server();
-    let version = server.command_version(call.view);
-    let limit = WorkLimit::new(TRANSACTION_WORK_MAX, version);
-    if let Some(limit) = limit.filter(|_| may_work_long(&entry)) {
-        entry = metered(&entry, limit.for_entry(&entry, version));
-    } else if may_reply_long(Step::Write(&entry)) && server.supports_0_1_1(call.view) {
+    if may_work_long(&entry) {
+        entry = metered(&entry, WorkLimit::new(TRANSACTION_WORK_MAX).for_entry(&entry));
+    } else if may_reply_long(Step::Write(&entry)) {
         entry = checked(entry);
     }
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))
@@ -206,10 +202,7 @@ fn watch(call: &mut Call<'_>) -> CommandResult {
     // A version is a hash of the whole value.
     let mut seen = BTreeSet::new();
     let keys = Vec::from_iter(call.args.from(1).filter(|key| seen.insert(*key)));
-    let query = match call.server().node_without(WATCH_VERSION, call.view) {
-        None => query::watch(call.now, keys.iter().copied()),
-        Some(_) => query::versions(call.now, keys.iter().copied()),
-    };
+    let query = query::watch(call.now, keys.iter().copied());
     Ok(Action::Watch(keys.into_iter().map(<[u8]>::to_vec).collect(), Op::Read(query)))
 }
 

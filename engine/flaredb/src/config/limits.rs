@@ -4,7 +4,6 @@ use engine::Limits;
 use serde::Deserialize;
 use server_common::values::{optional_number, optional_size};
 
-use super::aliases::standard_name;
 use super::values::overrides;
 
 macro_rules! limits {
@@ -34,7 +33,7 @@ macro_rules! limits {
             /// Formats the overrides as `key=value` pairs.
             pub(super) fn describe(&self) -> String {
                 let given = [$(self.$key.map(|value| (stringify!($key), value.to_string()))),+];
-                overrides(given.into_iter().flatten().map(|(key, n)| (standard_name(key), n)))
+                overrides(given.into_iter().flatten())
             }
         }
     };
@@ -47,32 +46,25 @@ limits! {
     connection_requests_max => connection_requests: usize, "optional_number";
     /// Bytes of in-flight requests per client connection.
     connection_bytes_max => connection_bytes: usize, "optional_size";
-    /// `throttle_bytes_per_second`: rate per core for throttled clients; 0 for no limit.
-    #[serde(rename = "throttle_bytes_per_second", alias = "flood_bytes_per_second")]
-    flood_bytes_per_second => flood_bytes_per_second: u64, "optional_size";
-    /// `core_client_requests_max`: in-flight client requests per core.
-    #[serde(rename = "core_client_requests_max", alias = "door_requests_max")]
-    door_requests_max => door_requests: usize, "optional_number";
-    /// `core_client_bytes_max`: bytes of in-flight client requests per core.
-    #[serde(rename = "core_client_bytes_max", alias = "door_bytes_max")]
-    door_bytes_max => door_bytes: usize, "optional_size";
-    /// `core_client_input_bytes_max`: bytes of partially received commands per core.
-    #[serde(rename = "core_client_input_bytes_max", alias = "door_input_bytes_max")]
-    door_input_bytes_max => door_input_bytes: usize, "optional_size";
+    /// Rate per core for throttled clients; 0 for no limit.
+    throttle_bytes_per_second => throttle_bytes_per_second: u64, "optional_size";
+    /// In-flight client requests per core.
+    core_client_requests_max => client_requests: usize, "optional_number";
+    /// Bytes of in-flight client requests per core.
+    core_client_bytes_max => client_bytes: usize, "optional_size";
+    /// Bytes of partially received commands per core.
+    core_client_input_bytes_max => client_input_bytes: usize, "optional_size";
     /// Bytes of unsent replies per connection, above which the client is disconnected.
     connection_output_bytes_max => connection_output_bytes_max: usize, "optional_size";
-    /// `core_client_output_bytes_max`: bytes of unsent replies per core. From half of it, commands
+    /// Bytes of unsent replies per core. From half of it, commands
     /// that may have large replies are refused, and slow readers may be disconnected.
-    #[serde(rename = "core_client_output_bytes_max", alias = "door_output_bytes_max")]
-    door_output_bytes_max => door_output_bytes: usize, "optional_size";
-    /// `read_reply_bytes_max`: bytes of read replies per core and event loop iteration.
-    #[serde(rename = "read_reply_bytes_max", alias = "answer_bytes_max")]
-    answer_bytes_max => answer_bytes: usize, "optional_size";
+    core_client_output_bytes_max => client_output_bytes: usize, "optional_size";
+    /// Bytes of read replies per core and event loop iteration.
+    read_reply_bytes_max => read_reply_bytes: usize, "optional_size";
     /// Bytes of uncommitted entries per group.
     group_uncommitted_bytes_max => group_uncommitted_bytes: usize, "optional_size";
-    /// `wal_pending_bytes_max`: bytes submitted to a core's WAL that are not yet durable.
-    #[serde(rename = "wal_pending_bytes_max", alias = "log_fill_bytes_max")]
-    log_fill_bytes_max => log_fill_bytes: usize, "optional_size";
+    /// Bytes submitted to a core's WAL that are not yet durable.
+    wal_pending_bytes_max => wal_pending_bytes: usize, "optional_size";
     /// Bytes queued for one peer, per core.
     peer_bytes_max => peer_bytes: usize, "optional_size";
     /// Maximum size of a snapshot file received from a peer, in bytes.
@@ -85,10 +77,10 @@ mod tests {
 
     #[test]
     fn what_is_left_out_is_as_usual() {
-        let given = "door_requests_max = 7\nsnapshot_file_bytes_max = 9";
+        let given = "core_client_requests_max = 7\nsnapshot_file_bytes_max = 9";
         let given: LimitsEntry = toml::from_str(given).unwrap();
         let usual = Limits::default();
-        let expected = Limits { door_requests: 7, snapshot_file_bytes: 9, ..usual.clone() };
+        let expected = Limits { client_requests: 7, snapshot_file_bytes: 9, ..usual.clone() };
         assert_eq!(given.limits(), expected);
         assert_eq!(given.describe(), "core_client_requests_max=7,snapshot_file_bytes_max=9");
         assert_eq!(LimitsEntry::default().limits(), usual);

@@ -1,17 +1,13 @@
 //! Node configuration. Flags override environment variables, which override the TOML file.
-//!
-//! To configure an embedded node, pass a [`Partial`] per source to [`Config::merge`].
 
-// Settings are declared in `table.rs`. `Partial` and the fields of `Config` are views of them.
+// Settings are declared in `table.rs`. The fields of `Config` are views of them.
 
 pub(crate) mod addresses;
-mod aliases;
 mod cpus;
 mod defaults;
 mod error;
 mod join;
 mod limits;
-mod partial;
 mod passwords;
 mod ports;
 mod service_links;
@@ -35,13 +31,12 @@ use serde::Deserialize;
 
 pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
-pub use self::partial::Partial;
 use self::settings::Settings;
 pub(crate) use self::sources::Sources;
-use self::table::{SETTINGS, Values};
+use self::table::SETTINGS;
+pub(crate) use self::table::Values;
 pub use self::tls::{ClientTlsEntry, TlsEntry};
 use self::values::{check_tuning, invalid};
-pub use self::values::{nodes, number_or_word};
 use crate::kv::entry::VALUE_BYTES_MAX;
 use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
@@ -53,11 +48,9 @@ pub(crate) const RESTORE_ROOM_BYTES: usize = 256;
 pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
 
 /// One entry of the `nodes` list.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEntry {
     /// Node ID, 1 or greater.
-    #[serde(deserialize_with = "server_common::values::number")]
     pub id: u64,
     /// Address for connections from other nodes.
     pub peer: SocketAddr,
@@ -131,9 +124,9 @@ pub struct Config {
     pub read_leases: bool,
     /// WAL sync method.
     pub log_sync: LogSync,
-    /// Action on WAL corruption: the `on_wal_corruption` setting.
-    pub on_log_damage: OnCorruption,
-    /// Whether `on_wal_corruption` is `repair`, which overrides `on_log_damage`.
+    /// Action on WAL corruption.
+    pub on_wal_corruption: OnCorruption,
+    /// Whether the setting `on_wal_corruption` is `repair`.
     pub auto_repair: bool,
     /// Size of a WAL segment file, in bytes.
     pub segment_bytes: u64,
@@ -176,28 +169,17 @@ pub struct Config {
 }
 
 impl Config {
-    /// Merges the three sources, applies defaults and validates the result.
-    ///
-    /// `flags` overrides `environment`, which overrides `file`. Unless they are set to a number,
-    /// `cores` and `groups` are read from an existing data directory.
+    /// Reads TOML documents, of which later ones override earlier ones, and validates the result.
+    /// Unless they are set to a number, `cores` and `groups` come from an existing data directory.
     ///
     /// # Errors
     /// Fails if a required setting is missing or a value is invalid.
-    pub fn merge(
-        file: &Partial,
-        environment: &Partial,
-        flags: &Partial,
-    ) -> Result<Self, ConfigError> {
+    pub fn from_toml(documents: &[&str]) -> Result<Self, ConfigError> {
         let mut sources = Sources::default();
-        file.apply(Origin::File, &mut sources);
-        environment.apply(Origin::Environment, &mut sources);
-        flags.apply(Origin::Flag, &mut sources);
-        let config = Self::new(sources)?;
-        if config.lacks_groups() {
-            let why = "`join` requires the cluster's initial group count; see `FLARE.ADMIN ME`";
-            return Err(ConfigError::Needed { key: "groups", why });
+        for text in documents {
+            sources.read_toml("configuration".as_ref(), text)?;
         }
-        Ok(config)
+        Self::new(sources)
     }
 
     fn check(&self) -> Result<(), ConfigError> {
@@ -257,7 +239,7 @@ impl Config {
     #[must_use]
     pub fn engine(&self) -> EngineConfig {
         // A joining node is not a member of the existing groups: the other nodes hold them.
-        let holds = |node: &&NodeEntry| !self.join || node.id != self.node;
+        let holds = |node: &&NodeEntry| !self.join || self.nodes.len() == 1 || node.id != self.node;
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(holds).map(|node| NodeId(node.id)).collect();
         let nodes = self.nodes.iter().map(|node| NodeSpec {
@@ -277,7 +259,7 @@ impl Config {
         config.pin = self.pin;
         config.read_leases = self.read_leases;
         config.log_sync = self.log_sync;
-        config.on_log_damage = self.on_log_damage;
+        config.on_wal_corruption = self.on_wal_corruption;
         config.segment_bytes = self.segment_bytes;
         config.log_space_bytes_max = self.log_bytes_max;
         config.snapshot_log_bytes = self.snapshot_log_bytes;
@@ -286,7 +268,7 @@ impl Config {
         config.tls = self.tls.as_ref().map(|tls| tls.files(&self.cluster));
         config.cluster_secret = self.cluster_secret.clone();
         config.insecure_peers = self.values.insecure_peers;
-        config.client_farewell = b"-ERR max number of clients reached\r\n";
+        config.max_clients_reply = b"-ERR max number of clients reached\r\n";
         config.client_tls = self.client_tls.as_ref().map(ClientTlsEntry::files);
         config
     }
@@ -304,12 +286,6 @@ impl Config {
             shards: self.cores,
             tuning: self.tuning.clone(),
         }
-    }
-
-    /// Returns the action on WAL corruption.
-    #[must_use]
-    pub fn on_wal_corruption(&self) -> OnCorruption {
-        self.on_log_damage
     }
 }
 

@@ -59,9 +59,7 @@ mod tests {
     fn read(text: &str, literal_origin: Origin) -> Result<String, String> {
         let (file, mut sources) = (tempfile::NamedTempFile::new().unwrap(), Sources::default());
         std::fs::write(&file, text).unwrap();
-        sources
-            .read_variable("FLAREDB_PASSWORD_FILE".as_ref(), file.path().as_os_str(), |_| true)
-            .unwrap();
+        sources.read_variable("FLAREDB_PASSWORD_FILE".as_ref(), file.path().as_os_str()).unwrap();
         sources.values.password = Some("literal".into());
         sources.origins.insert("password", literal_origin);
         let sources = sources.with_password_files().map_err(|error| error.to_string())?;

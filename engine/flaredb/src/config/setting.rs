@@ -13,7 +13,6 @@ pub(super) const REQUIRED: &str = "required";
 pub(super) struct Setting {
     pub(super) key: &'static str,
     pub(super) help: &'static str,
-    pub(super) alias: Option<&'static str>,
     pub(super) unset: &'static str,
     pub(super) flag: Option<Flag>,
     pub(super) read_toml: fn(&mut Values, ValueDeserializer<'_>) -> Result<(), Error>,
@@ -27,11 +26,6 @@ pub(super) struct Setting {
 }
 
 impl Setting {
-    /// Returns the key and its alias.
-    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.alias.into_iter().chain([self.key])
-    }
-
     /// Returns the flag. Its default and variable are only help text: declared to clap, their
     /// values would count as flags and override the file.
     pub(super) fn arg(&self) -> Option<Arg> {
@@ -42,13 +36,12 @@ impl Setting {
         };
         let help = format!("{} {default} [env: {}]", self.help.trim(), variable(self.key));
         // clap takes only static names.
-        let long = |name: &str| &*name.replace('_', "-").leak();
-        let arg = Arg::new(self.key).long(long(self.key)).aliases(self.alias.map(long));
+        let arg = Arg::new(self.key).long(&*self.key.replace('_', "-").leak());
         Some(finish(arg.value_name(value_name).help(help)))
     }
 }
 
-/// Returns the environment variable for a key or an alias.
+/// Returns the environment variable for a key.
 pub(super) fn variable(name: &str) -> String {
     format!("FLAREDB_{}", name.to_ascii_uppercase())
 }
@@ -78,7 +71,6 @@ macro_rules! settings {
             super::setting::Setting {
                 key: stringify!($key),
                 help: concat!($($help),+),
-                alias: SYNTAX.alias,
                 unset: SYNTAX.unset,
                 flag: SYNTAX.flag,
                 read_toml: |values, from| (SYNTAX.toml)(from).map(|value| SET(values, value)),

@@ -10,7 +10,6 @@ use serde::de::Error as _;
 use server_common::config_file::{self, Place};
 use toml::de::{DeTable, Error};
 
-use super::aliases::explain_conflict;
 use super::service_links::is_service_link;
 use super::setting::{Setting, variable};
 use super::table::{SETTINGS, Values};
@@ -46,33 +45,34 @@ impl Sources {
         self.values
     }
 
+    pub(crate) fn of(values: Values) -> Self {
+        Self { values, ..Self::default() }
+    }
+
     pub(crate) fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let (mut sources, text) = (Self::default(), read_text(path)?);
-        let table = DeTable::parse(&text).map_err(|error| toml_error(path, &text, &error, 0))?;
-        for (name, value) in table.into_inner() {
-            let fail = |error| toml_error(path, &text, &error, name.span().start);
-            let Some(setting) = SETTINGS.iter().find(|s| s.names().any(|n| n == name.as_ref()))
-            else {
-                let known = Vec::from_iter(SETTINGS.iter().flat_map(Setting::names)).join("`, `");
-                let message = format!("unknown field `{name}`, expected one of `{known}`");
-                return Err(fail(Error::custom(message)));
-            };
-            if sources.origins.insert(setting.key, Origin::File) == Some(Origin::File) {
-                return Err(fail(Error::duplicate_field(setting.key)));
-            }
-            (setting.read_toml)(&mut sources.values, value.into()).map_err(fail)?;
-        }
+        let failed = |error| ConfigError::Read { path: path.into(), error };
+        let mut sources = Self::default();
+        sources.read_toml(path, &config_file::read(path).map_err(failed)?)?;
         Ok(sources)
     }
 
-    /// Reads a variable unless it belongs to another program. Keys that `accepts` rejects are
-    /// unknown.
-    pub(crate) fn read_variable(
-        &mut self,
-        name: &OsStr,
-        value: &OsStr,
-        accepts: fn(&str) -> bool,
-    ) -> Result<(), ConfigError> {
+    pub(super) fn read_toml(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
+        let table = DeTable::parse(text).map_err(|error| toml_error(path, text, &error, 0))?;
+        for (name, value) in table.into_inner() {
+            let fail = |error| toml_error(path, text, &error, name.span().start);
+            let Some(setting) = SETTINGS.iter().find(|it| it.key == name.as_ref()) else {
+                let known = Vec::from_iter(SETTINGS.iter().map(|it| it.key)).join("`, `");
+                let message = format!("unknown field `{name}`, expected one of `{known}`");
+                return Err(fail(Error::custom(message)));
+            };
+            self.origins.insert(setting.key, Origin::File);
+            (setting.read_toml)(&mut self.values, value.into()).map_err(fail)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a variable unless it belongs to another program.
+    pub(crate) fn read_variable(&mut self, name: &OsStr, value: &OsStr) -> Result<(), ConfigError> {
         let name = name.to_string_lossy();
         let suffix = name.strip_prefix("FLAREDB_");
         let is_foreign = |suffix: &str| {
@@ -83,15 +83,9 @@ impl Sources {
         }
         let text = value.to_str().ok_or_else(|| ConfigError::NotText(name.to_string()))?;
         let unknown = || ConfigError::UnknownVariable(name.to_string());
-        let setting = SETTINGS.iter().find(|s| s.names().any(|n| variable(n) == name));
-        let Setting { key, alias, read_text, .. } =
-            setting.filter(|setting| accepts(setting.key)).ok_or_else(unknown)?;
-        let previous = self.origins.insert(key, Origin::Environment);
-        if let (Some(alias), Some(Origin::Environment)) = (alias, previous) {
-            let [name, alias] = [key, alias].map(|name| variable(name));
-            let why = format!("{name} and its alias {alias} are both set; unset one");
-            return Err(invalid(key, text, why.leak()));
-        }
+        let setting = SETTINGS.iter().find(|it| variable(it.key) == name);
+        let Setting { key, read_text, .. } = setting.ok_or_else(unknown)?;
+        self.origins.insert(key, Origin::Environment);
         read_text(&mut self.values, text)
             .ok_or_else(unknown)?
             .map_err(|why| invalid(key, text, why))
@@ -112,17 +106,12 @@ impl Sources {
     }
 }
 
-pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
-    config_file::read(path).map_err(|error| ConfigError::Read { path: path.into(), error })
-}
-
 /// Adds the line number to `error`. `offset` locates an error that has no position of its own.
-pub(super) fn toml_error(path: &Path, text: &str, error: &Error, offset: usize) -> ConfigError {
+fn toml_error(path: &Path, text: &str, error: &Error, offset: usize) -> ConfigError {
     let offset = error.span().map_or(offset, |span| span.start);
     let line = text.get(..offset).unwrap_or_default().matches('\n').count() + 1;
     let message = explained(error.message());
-    let message = explain_conflict(&message)
-        .or_else(|| config_file::explain(text, offset, &message, place_of))
+    let message = config_file::explain(text, offset, &message, place_of)
         .unwrap_or_else(|| format!("line {line}: {message}"));
     ConfigError::Toml { path: path.to_owned(), message }
 }
@@ -135,7 +124,7 @@ fn place_of(name: &str) -> Option<Place> {
         other => other,
     };
     let parameter = name.replace('_', "-");
-    if SETTINGS.iter().flat_map(Setting::names).any(|known| known == name) {
+    if SETTINGS.iter().any(|it| it.key == name) {
         Some(Place::TopLevel(name.into()))
     } else if Tuning::has(&parameter) {
         Some(Place::Table("[tuning]", parameter))

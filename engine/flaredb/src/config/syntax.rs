@@ -30,18 +30,12 @@ pub(super) struct Syntax<T> {
     pub(super) text: Option<fn(&str) -> Parsed<T>>,
     pub(super) flag: Option<Flag>,
     pub(super) show: fn(&T) -> String,
-    pub(super) alias: Option<&'static str>,
     pub(super) unset: &'static str,
     pub(super) is_valid: fn(&T) -> bool,
     pub(super) requirement: &'static str,
 }
 
 impl<T> Syntax<T> {
-    /// Adds a second name, which every source accepts.
-    pub(super) const fn alias(self, alias: &'static str) -> Self {
-        Self { alias: Some(alias), ..self }
-    }
-
     /// Says what it means to omit a setting without a default, if not "none".
     pub(super) const fn unset(self, unset: &'static str) -> Self {
         Self { unset, ..self }
@@ -59,9 +53,9 @@ impl<T> Syntax<T> {
 
 /// A value that only the file can set.
 pub(super) const fn table<T: DeserializeOwned>(show: fn(&T) -> String) -> Syntax<T> {
-    let (text, flag, alias, unset, requirement) = (None, None, None, "none", "");
+    let (text, flag, unset, requirement) = (None, None, "none", "");
     let toml = |from: ValueDeserializer<'_>| T::deserialize(from);
-    Syntax { toml, text, flag, show, alias, unset, is_valid: |_| true, requirement }
+    Syntax { toml, text, flag, show, unset, is_valid: |_| true, requirement }
 }
 
 pub(super) const fn number<T>(name: &'static str) -> Syntax<T>

@@ -68,7 +68,7 @@ settings! {
     log_sync: String = "auto".into(), text("METHOD");
     /// Action on WAL corruption: `fail` to start, `isolate` the affected groups, or `repair` them
     /// from other nodes. A data directory of 0.1.4 or earlier keeps `fail` as its default
-    on_wal_corruption: String = "repair".into(), text("ACTION").alias("on_log_damage");
+    on_wal_corruption: String = "repair".into(), text("ACTION");
     /// Size of a WAL segment file
     segment_bytes: u64 = 64 << 20, size().require(
         |n| (64 << 10..=128 << 20).contains(n) && n % 4096 == 0,

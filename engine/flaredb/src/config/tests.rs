@@ -5,8 +5,9 @@ use super::*;
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
 const REFERENCE: &str = include_str!("../../../docs/flaredb/CONFIGURATION.md");
 
-fn parse(text: &str) -> Result<Partial, toml::de::Error> {
-    toml::from_str(text)
+fn parse(text: &str) -> Result<Values, ConfigError> {
+    let mut sources = Sources::default();
+    sources.read_toml("node.toml".as_ref(), text).map(|()| sources.values)
 }
 
 /// Returns a copy of the example that names no secret, which is a file of a real node.
@@ -16,25 +17,31 @@ fn example() -> tempfile::NamedTempFile {
     copy
 }
 
-fn file() -> Partial {
-    Partial::from_file(example().path()).unwrap()
+fn file() -> Sources {
+    Sources::from_file(example().path()).unwrap()
+}
+
+/// Returns the example's configuration, with these overrides.
+fn with(text: &str) -> Result<Config, ConfigError> {
+    Config::from_toml(&[&std::fs::read_to_string(example()).unwrap(), text])
 }
 
 #[test]
 fn the_example_is_a_configuration() {
-    let none = Partial::default();
-    let config = Config::merge(&file(), &none, &none).unwrap();
+    let config = Config::new(file()).unwrap();
     assert_eq!((config.node, config.nodes.len(), config.replicas), (1, 3, 3));
     assert_eq!(config.engine().groups.len(), config.groups);
 }
 
 #[test]
 fn later_origins_win_and_are_told() {
-    let variables = [("FLAREDB_CORES", "2"), ("FLAREDB_NODE", "2"), ("PATH", "/bin")];
-    let variables = variables.map(|(k, v)| (k.into(), v.into()));
-    let environment = Partial::from_environment(variables.into_iter()).unwrap();
-    let flags = Partial { node: Some(3), ..Partial::default() };
-    let config = Config::merge(&file(), &environment, &flags).unwrap();
+    let mut sources = file();
+    for (name, value) in [("FLAREDB_CORES", "2"), ("FLAREDB_NODE", "2"), ("PATH", "/bin")] {
+        sources.read_variable(name.as_ref(), value.as_ref()).unwrap();
+    }
+    let command = clap::Command::new("start").args(Sources::flags());
+    sources.read_flags(&command.get_matches_from(["start", "--node", "3"])).unwrap();
+    let config = Config::new(sources).unwrap();
     assert_eq!((config.node, config.cores, config.groups), (3, 2, 12));
     let told = config.describe();
     assert!(told.contains("node                 flag           3\n"), "{told}");
@@ -44,83 +51,63 @@ fn later_origins_win_and_are_told() {
     assert!(told.contains("advertise_standalone default        (none)\n"), "{told}");
 }
 
-fn tuned(name: &str, value: i64) -> Option<BTreeMap<String, i64>> {
-    Some(BTreeMap::from([(name.to_owned(), value)]))
-}
-
 #[test]
 fn the_data_folder_remembers_the_number_of_cores() {
     let folder = tempfile::tempdir().unwrap();
     let node = "cluster 0\nnode 1\nshards 1000\nstore 0\nincarnation 1\n";
     std::fs::write(folder.path().join("NODE"), node).unwrap();
-    let of = |cores: Option<&str>| {
-        let (cores, data) = (cores.map(number_or_word), Some(folder.path().to_owned()));
-        let flags = Partial { cores, data, groups: Some(12), ..Partial::default() };
-        Config::merge(&file(), &Partial::default(), &flags).unwrap()
-    };
-    assert_eq!((of(None).cores, of(Some("auto")).cores), (1000, 1000));
-    assert!(of(None).describe().contains("cores                data directory 1000\n"));
+    let of =
+        |cores: &str| with(&format!("data = {:?}\ngroups = 12\n{cores}", folder.path())).unwrap();
+    assert_eq!((of("").cores, of("cores = 'auto'").cores), (1000, 1000));
+    assert!(of("").describe().contains("cores                data directory 1000\n"));
     // An explicit value is checked when the data directory is opened.
-    assert_eq!(of(Some("3")).cores, 3);
+    assert_eq!(of("cores = 3").cores, 3);
 }
 
 #[test]
 fn the_data_folder_remembers_the_number_of_groups() {
     let folder = tempfile::tempdir().unwrap();
-    let none = Partial::default();
-    let flags = Partial { data: Some(folder.path().to_owned()), ..none.clone() };
-    let groups = |file: &Partial| Config::merge(file, &none, &flags).unwrap().groups;
-    let few = Partial { groups: None, ..file() };
-    let usual = groups(&few);
+    let groups = |line| with(&format!("data = {:?}\n{line}", folder.path())).map(|it| it.groups);
+    assert_ne!(groups("").unwrap(), 77);
     std::fs::write(folder.path().join("NODE"), "").unwrap();
-    let unknown = Config::merge(&few, &none, &flags).unwrap_err().to_string();
+    let unknown = groups("").unwrap_err().to_string();
     assert!(unknown.contains("set it once"), "{unknown}");
     std::fs::write(folder.path().join("GROUPS"), "77\n").unwrap();
-    assert_eq!((usual != 77, groups(&few)), (true, 77));
-    assert_eq!(groups(&Partial { groups: Some(5), ..few }), 5, "the start refuses that");
+    assert_eq!(groups("").unwrap(), 77);
+    assert_eq!(groups("groups = 5").unwrap(), 5, "the start refuses that");
 }
 
 #[test]
 fn a_joining_node_does_not_use_the_default_number_of_groups() {
     let folder = tempfile::tempdir().unwrap();
-    let (none, data) = (Partial::default(), Some(folder.path().to_owned()));
-    let file = Partial { groups: None, join: Some(true), data, ..file() };
-    let mut sources = Sources::default();
-    file.apply(Origin::File, &mut sources);
-    let config = Config::new(sources.clone()).unwrap();
-    assert!(config.lacks_groups() && config.describe().contains("(from the cluster)"));
-    let error = Config::merge(&file, &none, &none).unwrap_err();
-    assert!(matches!(error, ConfigError::Needed { key: "groups", .. }), "{error}");
+    let joining = || with(&format!("join = true\ndata = {:?}", folder.path())).unwrap();
+    assert!(joining().lacks_groups() && joining().describe().contains("(from the cluster)"));
     std::fs::write(folder.path().join("GROUPS"), "77\n").unwrap();
-    let config = Config::new(sources).unwrap();
-    assert_eq!((config.lacks_groups(), config.groups), (false, 77));
+    assert_eq!((joining().lacks_groups(), joining().groups), (false, 77));
 }
 
 #[test]
 fn mistakes_are_named() {
-    assert!(parse("nodee = 1").unwrap_err().message().contains("unknown field `nodee`"));
-    assert!(parse("node = \"x\"").is_err());
-    let variable = ("FLAREDB_NODEE".into(), "1".into());
-    let error = Partial::from_environment([variable].into_iter()).unwrap_err();
+    let error = file().read_variable("FLAREDB_NODEE".as_ref(), "1".as_ref()).unwrap_err();
     assert!(error.to_string().contains("FLAREDB_NODEE"));
-    let none = Partial::default();
-    let error = Config::merge(&none, &none, &none).unwrap_err();
-    assert!(error.to_string().contains("`node` is missing"));
-    let with = |change: fn(&mut Partial)| {
-        let mut flags = Partial::default();
-        change(&mut flags);
-        Config::merge(&file(), &none, &flags).unwrap_err().to_string()
-    };
-    assert!(with(|p| p.node = Some(9)).contains("invalid value `9` for `node`"));
-    assert!(with(|p| p.groups = Some(20_000)).contains("invalid value `20000` for `groups`"));
-    assert!(with(|p| p.cores = Some(number_or_word("many"))).contains("`cores`"));
-    assert!(with(|p| p.segment_bytes = Some(5)).contains("`segment_bytes`"));
-    assert!(with(|p| p.log_sync = Some("never".into())).contains("auto, dsync, flush or blocking"));
-    assert!(with(|p| p.snapshot_log_bytes = Some(5)).contains("`snapshot_log_bytes`"));
-    assert!(with(|p| p.password = Some(String::new())).contains("`password`"));
-    assert!(with(|p| p.tuning = tuned("timeout", -1)).contains("out of range"));
-    assert!(with(|p| p.tuning = tuned("save", 1)).contains("no such setting"));
-    assert!(with(|p| p.tuning = tuned("maxmemory", 1)).contains("memory_bytes_max"));
+    assert!(Config::from_toml(&[]).unwrap_err().to_string().contains("`node` is missing"));
+    for (line, expected) in [
+        ("nodee = 1", "unknown field `nodee`"),
+        ("node = 'x'", "line 1"),
+        ("node = 9", "invalid value `9` for `node`"),
+        ("groups = 20000", "invalid value `20000` for `groups`"),
+        ("cores = 'many'", "`cores`"),
+        ("segment_bytes = 5", "`segment_bytes`"),
+        ("log_sync = 'never'", "auto, dsync, flush or blocking"),
+        ("snapshot_log_bytes = 5", "`snapshot_log_bytes`"),
+        ("password = ''", "`password`"),
+        ("tuning.timeout = -1", "out of range"),
+        ("tuning.save = 1", "no such setting"),
+        ("tuning.maxmemory = 1", "memory_bytes_max"),
+    ] {
+        let error = with(line).unwrap_err().to_string();
+        assert!(error.contains(expected), "{line}: {error}");
+    }
 }
 
 #[test]
@@ -135,7 +122,7 @@ fn the_standalone_address_comes_from_any_source() {
     let file = read("standalone = '127.0.0.1:1'").unwrap();
     let variable = |value: &str| {
         let mut sources = file.clone();
-        let read = sources.read_variable("FLAREDB_STANDALONE".as_ref(), value.as_ref(), |_| true);
+        let read = sources.read_variable("FLAREDB_STANDALONE".as_ref(), value.as_ref());
         read.map(|()| sources)
     };
     for (sources, expected) in [
@@ -158,10 +145,8 @@ fn the_standalone_address_comes_from_any_source() {
 #[test]
 fn the_standalone_port_differs_from_the_other_ports_of_the_node() {
     let error = |addr: &str| {
-        let mut sources = Sources::from_file(example().path()).unwrap();
-        parse("cores = 2\nclient_endpoint = 'core'").unwrap().apply(Origin::Flag, &mut sources);
-        sources.values.standalone = addr.parse().ok();
-        Config::new(sources).err().map(|error| error.to_string())
+        let config = with(&format!("cores = 2\nclient_endpoint = 'core'\nstandalone = '{addr}'"));
+        config.err().map(|error| error.to_string())
     };
     for (addr, port) in [
         ("10.0.0.1:7000", "client port"),
@@ -182,16 +167,14 @@ fn a_password_without_quotes_is_not_shown() {
     let path = folder.path().join("node.toml");
     for secret in ["73502", "73502.5", "73502x", "x73502", "[73502]", "{ a = 73502 }", "\"73502"] {
         std::fs::write(&path, format!("node = 1\npassword = {secret}\ncores = 1\n")).unwrap();
-        let error = Partial::from_file(&path).unwrap_err().to_string();
+        let error = Sources::from_file(&path).unwrap_err().to_string();
         assert!(error.contains("line 2: ") && !error.contains("73502"), "{error}");
     }
 }
 
 #[test]
 fn what_the_engine_refuses_is_refused_here() {
-    let none = Partial::default();
-    let with = |text: &str| Config::merge(&file(), &none, &parse(text).unwrap());
-    for limits in ["door_bytes_max = 5", "door_requests_max = 0"] {
+    for limits in ["core_client_bytes_max = 5", "core_client_requests_max = 0"] {
         let error = with(&format!("[limits]\n{limits}")).unwrap_err().to_string();
         assert!(error.contains("limits on"), "{error}");
     }
@@ -199,20 +182,8 @@ fn what_the_engine_refuses_is_refused_here() {
 }
 
 #[test]
-fn nodes_fit_on_a_line() {
-    let all = nodes("2=10.0.0.2:7100/10.0.0.2:7000, 1=[::1]:7100/[::1]:7000").unwrap();
-    assert_eq!((all[0].id, all[1].client.port()), (2, 7000));
-    assert!(nodes("1=here/there").is_err());
-}
-
-#[test]
 fn certificates_are_named_after_the_cluster_unless_told_otherwise() {
-    let none = Partial::default();
-    let of = |text: &str| {
-        let mut file = file();
-        file.tls = parse(text).unwrap().tls;
-        Config::merge(&file, &none, &none).unwrap()
-    };
+    let of = |text: &str| with(text).unwrap();
     let files = "[tls]\ncert = \"c.pem\"\nkey = \"k.pem\"\nca = \"a.pem\"\n";
     let config = of(files);
     let tls = config.engine().tls.unwrap();
@@ -220,38 +191,8 @@ fn certificates_are_named_after_the_cluster_unless_told_otherwise() {
     assert!(config.describe().contains("tls                  file           c.pem\n"));
     let tls = of(&format!("{files}domain = \"example.org\"")).engine().tls.unwrap();
     assert_eq!(tls.domain, "example.org");
-    assert_eq!(Config::merge(&file(), &none, &none).unwrap().engine().tls, None);
+    assert_eq!(of("").engine().tls, None);
     assert!(parse("[tls]\ncert = \"c.pem\"").is_err(), "all three belong together");
-}
-
-#[test]
-fn both_spellings_of_a_limit_set_the_same_field() {
-    type Field = fn(engine::Limits) -> usize;
-    let cases: [(&str, &str, Field); 7] = [
-        ("core_client_requests_max", "door_requests_max", |l| l.door_requests),
-        ("core_client_bytes_max", "door_bytes_max", |l| l.door_bytes),
-        ("core_client_input_bytes_max", "door_input_bytes_max", |l| l.door_input_bytes),
-        ("core_client_output_bytes_max", "door_output_bytes_max", |l| l.door_output_bytes),
-        ("read_reply_bytes_max", "answer_bytes_max", |l| l.read_reply_bytes()),
-        ("wal_pending_bytes_max", "log_fill_bytes_max", |l| l.wal_pending_bytes()),
-        ("throttle_bytes_per_second", "flood_bytes_per_second", |l| {
-            l.flood_bytes_per_second as usize
-        }),
-    ];
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let read = |keys: String| {
-        std::fs::write(&file, format!("[limits]\n{keys}")).unwrap();
-        Partial::from_file(file.path())
-    };
-    for (name, alias, field) in cases {
-        for key in [name, alias] {
-            let entry = read(format!("{key} = 7")).unwrap().limits.unwrap();
-            assert_eq!(field(entry.limits()), 7, "{key}");
-            assert_eq!(entry.describe(), format!("{name}=7"));
-        }
-        let error = read(format!("{alias} = 7\n{name} = 7")).unwrap_err().to_string();
-        assert!(error.contains(&format!("`{name}` and its alias `{alias}` are both")), "{error}");
-    }
 }
 
 #[test]
@@ -261,9 +202,9 @@ fn the_example_and_the_reference_show_the_default_limits_and_tuning() {
     let tables = tables.filter(|line| line.starts_with("# [") || line.contains(" = "));
     let lines: Vec<&str> = tables.map(|line| line.split('#').nth(1).unwrap().trim()).collect();
     let shown = parse(&lines.join("\n")).unwrap();
-    assert_eq!(shown.limits.unwrap().limits(), engine::Limits::default());
+    assert_eq!(shown.limits.limits(), engine::Limits::default());
     let values = |given| tuning::Tuning::new(None, &given).each().collect::<Vec<_>>();
-    assert_eq!(values(shown.tuning.unwrap()), values(BTreeMap::new()));
+    assert_eq!(values(shown.tuning), values(BTreeMap::new()));
 
     for (key, value) in lines.iter().filter_map(|line| line.split_once(" = ")) {
         assert!(REFERENCE.contains(&format!("| `{key}` | `{value}`")), "{key}");
@@ -280,10 +221,8 @@ fn the_reference_has_a_row_for_each_setting() {
         let default = (setting.show)(&Values::default());
         let default = default.map_or(setting.unset.to_owned(), |value| format!("`{value}`"));
         let start = format!("| `{}` | {default} ", setting.key);
-        let end = setting.alias.map_or(String::new(), |alias| format!(" `{alias}` |"));
-        let Some(row) = rows.iter().position(|row| row.starts_with(&start) && row.ends_with(&end))
-        else {
-            panic!("CONFIGURATION.md lacks this row:\n{start}|{}. |{end}", setting.help);
+        let Some(row) = rows.iter().position(|row| row.starts_with(&start)) else {
+            panic!("CONFIGURATION.md lacks this row:\n{start}|{}. |", setting.help);
         };
         rows.remove(row);
     }
@@ -291,26 +230,8 @@ fn the_reference_has_a_row_for_each_setting() {
 }
 
 #[test]
-fn the_public_types_are_views_of_the_table() {
-    let environment = |name: &str, value: &str| {
-        Partial::from_environment([(name.into(), value.into())].into_iter())
-    };
-    let none = Partial::default();
-    let expected = Partial { on_log_damage: Some("fail".into()), ..none.clone() };
-    assert_eq!(environment("FLAREDB_ON_LOG_DAMAGE", "fail").unwrap(), expected);
-    assert!(matches!(environment("FLAREDB_ZONE", "a"), Err(ConfigError::UnknownVariable(_))));
-    assert!(environment("FLAREDB_NODES", "1=db-1.test:1/db-1.test:2").is_err());
-
-    let mut config = Config::merge(&file(), &none, &none).unwrap();
-    assert_eq!(Config::new(Sources::from_file(example().path()).unwrap()).unwrap(), config);
-    config.zone = Some("a".into());
-    assert!(config.describe().contains("zone                 default        a\n"));
-}
-
-#[test]
 fn repair_is_recognised_in_any_case() {
-    let flags = Partial { on_log_damage: Some(" Repair".into()), ..Partial::default() };
-    assert!(Config::merge(&file(), &Partial::default(), &flags).unwrap().auto_repair);
+    assert!(with("on_wal_corruption = ' Repair'").unwrap().auto_repair);
 }
 
 #[test]
@@ -328,12 +249,9 @@ fn a_mistake_in_the_file_is_named_by_its_cause() {
     ];
     for (text, cause) in cases {
         std::fs::write(&file, text).unwrap();
-        for error in [Sources::from_file(file.path()).err(), Partial::from_file(file.path()).err()]
-        {
-            let error = error.unwrap().to_string();
-            assert!(error.contains("line 2") && error.contains(cause), "{error}");
-            assert!(!error.contains("hidden"), "{error}");
-        }
+        let error = Sources::from_file(file.path()).unwrap_err().to_string();
+        assert!(error.contains("line 2") && error.contains(cause), "{error}");
+        assert!(!error.contains("hidden"), "{error}");
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 use server_common::address::NodeAddresses;
 use server_common::values::parse_number;
 
-use super::{ConfigError, NodeEntry, NumberOrWord};
+use super::{ConfigError, NumberOrWord};
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::events::Classes;
 
@@ -71,24 +71,11 @@ pub(super) fn keyword(word: &str) -> String {
 
 /// Parses `value` as a number, falling back to a keyword.
 #[must_use]
-pub fn number_or_word(value: &str) -> NumberOrWord {
+pub(super) fn number_or_word(value: &str) -> NumberOrWord {
     value.parse().map_or_else(|_| NumberOrWord::Word(value.to_owned()), NumberOrWord::Number)
 }
 
 /// Parses a node list of the form `1=peer/client,2=peer/client`.
-///
-/// # Errors
-/// Fails if an entry is malformed or an address is not `IP:port`.
-pub fn nodes(line: &str) -> Result<Vec<NodeEntry>, ConfigError> {
-    let named = named_nodes(line).map_err(|why| invalid("nodes", line, why))?;
-    let entries: Vec<_> = named.iter().map(NodeEntry::of).collect();
-    if entries.iter().any(NodeEntry::has_name) {
-        return Err(invalid("nodes", line, EXPECTED_ADDRESS));
-    }
-    Ok(entries)
-}
-
-/// Like [`nodes`], but also accepts host names.
 pub(super) fn named_nodes(line: &str) -> Result<Vec<NodeAddresses>, &'static str> {
     let one = |word: &str| {
         let (id, addrs) = word.split_once('=')?;

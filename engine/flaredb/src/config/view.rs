@@ -22,7 +22,7 @@ macro_rules! with_shared_fields {
 }
 
 impl Config {
-    /// Like [`Self::merge`], but a joining node may lack `groups`; see [`Self::learn_groups`].
+    /// Validates the settings. A joining node may lack `groups`; see [`Self::learn_groups`].
     pub(crate) fn new(sources: Sources) -> Result<Self, ConfigError> {
         let Sources { mut values, mut origins } = sources.with_password_files()?;
         super::shared_file::complete(&mut values, &mut origins)?;
@@ -55,7 +55,7 @@ impl Config {
             Self {
                 groups: groups.unwrap_or(2 * cores * nodes.len()),
                 log_sync: log_sync(&values.log_sync)?,
-                on_log_damage: on_corruption(&values.on_wal_corruption)?,
+                on_wal_corruption: on_corruption(&values.on_wal_corruption)?,
                 auto_repair: keyword(&values.on_wal_corruption) == "repair",
                 log_bytes_max: values.log_bytes_max.unwrap_or(u64::MAX),
                 port_per_core: port_per_core(&values.client_endpoint)?,
@@ -78,7 +78,7 @@ impl Config {
     /// Returns a copy of all settings, including changes to the public fields.
     #[allow(clippy::needless_update, reason = "new settings have no public field")]
     pub(crate) fn values(&self) -> Values {
-        let on_corruption = match self.on_log_damage {
+        let on_corruption = match self.on_wal_corruption {
             _ if self.auto_repair => "repair",
             OnCorruption::Fail => "fail",
             OnCorruption::Isolate => "isolate",

@@ -36,11 +36,7 @@ pub(crate) use format::answer::{
 };
 pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;
-pub(crate) use format::versions::{
-    CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, GROUPS_VERSION,
-    HANDOFF_VERSION, LARGE_VERSION, RELEASE_0_1_1, SCRIPT_LOCKS_VERSION, TRANSACTION_VERSION,
-    USERS_VERSION, WATCH_VERSION, WIDE_HANDOFF_VERSION,
-};
+pub(crate) use format::versions::GROUPS_VERSION;
 pub use format::{Answer, Items, List, Query, Write, entry, glob, query};
 pub(crate) use format::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
 pub use group::distributed::CutTransactions;

@@ -2,7 +2,7 @@
 
 pub(crate) mod split;
 
-pub use engine::placement::{conductor, goals, plan};
+pub(crate) use engine::placement::{conductor, goals, plan};
 
 /// Returns the text that `flaredb admin` appends to an error.
 pub(crate) fn remedy(error: &goals::GoalError) -> &'static str {

@@ -45,7 +45,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a simple string that need not be UTF-8.
-    pub fn status_bytes(&mut self, word: &[u8]) {
+    pub(crate) fn status_bytes(&mut self, word: &[u8]) {
         self.line(b'+', word);
     }
 
@@ -55,7 +55,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Like [`Writer::error`], for text that need not be UTF-8.
-    pub fn error_bytes(&mut self, text: &[u8]) {
+    pub(crate) fn error_bytes(&mut self, text: &[u8]) {
         self.out.push(b'-');
         let clean = |b: &u8| if matches!(b, b'\r' | b'\n') { b' ' } else { *b };
         self.out.extend(text.iter().map(clean));
@@ -75,7 +75,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a bulk string header. Append `length` bytes, then call [`Writer::end`].
-    pub fn bulk_start(&mut self, length: usize) {
+    pub(crate) fn bulk_start(&mut self, length: usize) {
         self.length(b'$', length);
     }
 
@@ -117,7 +117,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a null, or a null array in RESP2.
-    pub fn nil_array(&mut self) {
+    pub(crate) fn nil_array(&mut self) {
         self.out.extend_from_slice(if self.version == Version::Two {
             b"*-1\r\n"
         } else {
@@ -126,7 +126,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a bulk string, or a null for `None`.
-    pub fn bulk_or_nil(&mut self, bytes: Option<&[u8]>) {
+    pub(crate) fn bulk_or_nil(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),
             None => self.nil(),

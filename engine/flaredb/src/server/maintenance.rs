@@ -78,8 +78,6 @@ impl Maintenance {
                 server.end_startup();
             }
         }
-        // A node may be added before any command here has asked for the version.
-        server.note_command_version(view);
         server.repeat_event_classes();
         server.measure_handoff_rates(now_ms);
         server.set_idle(self.measure_idleness(view), view);

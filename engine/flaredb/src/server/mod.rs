@@ -11,7 +11,7 @@ mod idle;
 mod job;
 mod listings;
 pub mod maintenance;
-pub(crate) mod node;
+pub mod node;
 pub(crate) mod periodic;
 mod render;
 mod script_runner;
@@ -21,8 +21,3 @@ pub(crate) mod users;
 
 pub use crate::config::settings::Settings;
 pub use crate::state::{ClientCounters, Server};
-
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use crate::state::ClientCounters as DoorCounters;

@@ -121,7 +121,7 @@ impl Node {
             disk: DiskGauge::new(&config.data),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
-        let users = users.start(&server, &engine.client()).map_err(no_thread)?;
+        let users = users.start(&server, &engine).map_err(no_thread)?;
         let responder = cluster::start_responder(source.clone()).map_err(no_thread)?;
         let threads = [
             idle::start(Arc::clone(&server)),

@@ -16,7 +16,6 @@ use crate::command::permissions::check;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
 use crate::config::tuning::Tunable;
-use crate::database::Database;
 use crate::kv::request::{Envelope, step_of};
 use crate::kv::script::{Context, Runner, ScriptCall, Store};
 use crate::kv::{Answer, Kv};
@@ -89,25 +88,6 @@ impl ScriptRunner {
     pub(super) fn time_limit(&self, is_batch: bool) -> Duration {
         let limit = self.server.tuning().get(Tunable::ScriptMillis).unsigned_abs();
         Duration::from_millis(limit).min(if is_batch { BATCHED_SCRIPT_TIME } else { Duration::MAX })
-    }
-
-    /// Encodes the write that creates a key from its DUMP payload.
-    pub(super) fn restore(
-        &self,
-        key: &[u8],
-        expiry_ms: i64,
-        payload: &[u8],
-        view: &NodeView,
-    ) -> Option<Bytes> {
-        let (expiry, out) = (expiry_ms.to_string(), &mut Vec::new());
-        let args = [b"restore", key, expiry.as_bytes(), payload, b"absttl"];
-        let (kept, spec) = (KeptArgs::from_words(args.into_iter()), command::find(b"restore")?);
-        let (args, session) = (kept.args(), &mut Session::for_script(Arc::clone(&self.server), 0));
-        session.select(Database::ALL);
-        match (Call { args, spec, now: 0, micros: 0, view, session, out }).invoke() {
-            Ok(Action::Transform(Op::Write(entry), _)) => Some(entry),
-            _ => None,
-        }
     }
 
     fn host<'h, 's>(
@@ -187,10 +167,6 @@ impl Runner for ScriptRunner {
 
     fn is_full(&self, view: &NodeView, slots: &mut dyn Iterator<Item = u16>) -> bool {
         self.server.has_full_slot(view, slots)
-    }
-
-    fn is_upgraded(&self, view: &NodeView) -> bool {
-        self.server.may_read_excerpts(view)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::acl::replication::{Cluster, Effects, Outcome, Replicator, Report, Sto
 use crate::acl::{PasswordHash, Standing, Users};
 use crate::config::Config;
 use crate::kv::users::{Table, Update};
-use crate::kv::{Answer, USERS_VERSION, hash};
+use crate::kv::{Answer, hash};
 use crate::register::home;
 use crate::state::Server;
 use crate::state::users::{Input, TAG};
@@ -106,7 +106,6 @@ pub(super) struct Replication {
     replicator: Replicator,
     inputs: Receiver<Input>,
     file: UserFile,
-    is_joining: bool,
 }
 
 impl Replication {
@@ -121,11 +120,16 @@ impl Replication {
         server.set_users(server.users().with_table(table, standing, is_joining));
         let (sender, inputs) = mpsc::channel();
         server.set_user_inputs(sender);
-        Self { replicator, inputs, file, is_joining }
+        Self { replicator, inputs, file }
     }
 
-    pub(super) fn start(self, server: &Arc<Server>, client: &Client) -> io::Result<Thread<Stop>> {
-        let Self { mut replicator, inputs, file, is_joining } = self;
+    pub(super) fn start(
+        self,
+        server: &Arc<Server>,
+        engine: &engine::Engine,
+    ) -> io::Result<Thread<Stop>> {
+        let Self { mut replicator, inputs, file } = self;
+        let (client, is_joining) = (engine.client(), engine.joins());
         let mut home_creator = HomeCreator::new(client.clone());
         let (stop, server, client) =
             (Stop(Arc::clone(server)), Arc::clone(server), client.forwarding());
@@ -191,26 +195,13 @@ impl Io {
         let (connections, mut connected) = (messenger.generation(), messenger.peers());
         let peers =
             Vec::from_iter(view.nodes().iter().map(|it| it.id).filter(|id| *id != view.node()));
-        // A peer of version 11 or 12 may have newer users, although it is older than release 0.1.1.
-        let is_outdated =
-            |id: &NodeId| view.command_version(*id).is_some_and(|it| it < USERS_VERSION);
-        connected.retain(|id| peers.contains(id) && !is_outdated(id));
-        let has_outdated = peers.iter().any(|id| is_outdated(id) && view.is_connected(*id));
+        connected.retain(|id| peers.contains(id));
         let (has_home, applied) = (home(view).is_some(), self.server.applied_users_version());
         let is_outside = self.is_joining
             && !self.server.users().is_confirmed()
             && !view.groups().iter().any(|group| group.replicas.contains(&view.node()));
         let may_block = view.log_sync() == LogSync::Blocking;
-        Cluster {
-            peers,
-            connected,
-            has_outdated,
-            connections,
-            is_outside,
-            has_home,
-            applied,
-            may_block,
-        }
+        Cluster { peers, connected, connections, is_outside, has_home, applied, may_block }
     }
 }
 

@@ -125,7 +125,7 @@ impl SlotTable {
 
     /// Returns whether no slot is known to have moved.
     #[must_use]
-    pub fn is_initial(&self) -> bool {
+    pub(crate) fn is_initial(&self) -> bool {
         self.version() == 0
     }
 

@@ -29,8 +29,6 @@ pub(crate) const PUBSUB: Flags = 1 << 14;
 pub(crate) const RANDOM: Flags = 1 << 15;
 /// Uses keys without naming them, which a script cannot do.
 pub(crate) const KEYSPACE: Flags = 1 << 16;
-/// May use collections or scripts, so it waits until the versions of all nodes are known.
-pub(crate) const COLLECTIONS: Flags = 1 << 17;
 /// Combines, stores or removes members without naming them. Command version 9 raised its limits.
 pub(crate) const BULK: Flags = 1 << 18;
 /// Uses consumer groups, so it waits until all nodes are known to support them.

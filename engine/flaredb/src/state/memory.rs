@@ -132,13 +132,6 @@ impl Server {
         self.ownership.memory.full_peers().into_iter().chain(own).collect()
     }
 
-    /// Returns whether a connection must enforce this node's limit itself, because a leader of an
-    /// earlier version would not.
-    #[inline]
-    pub(crate) fn must_refuse_growth(&self, view: &NodeView) -> bool {
-        self.ownership.memory.is_full() && !self.supports_0_1_1(view)
-    }
-
     /// Returns whether a full node has a replica of one of these slots.
     pub(crate) fn has_full_slot(
         &self,

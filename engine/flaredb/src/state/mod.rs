@@ -29,7 +29,6 @@ pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
 pub(crate) mod users;
-mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -126,8 +125,6 @@ pub struct Server {
     /// The local replicas may not have replayed their handoffs yet.
     is_starting: AtomicBool,
     shared_classes: Mutex<notifications::SharedClasses>,
-    /// The highest command version that this process has seen on all nodes, from 12 on.
-    highest_common_version: std::sync::atomic::AtomicU8,
     /// An engine will connect the peers to the messenger.
     expects_peers: AtomicBool,
     /// When a command first waited for the peers to connect, in Unix milliseconds.
@@ -179,11 +176,31 @@ impl Server {
             sessions: AtomicU64::new(0),
             is_starting: AtomicBool::new(true),
             shared_classes: Mutex::default(),
-            highest_common_version: 0.into(),
             expects_peers: AtomicBool::new(false),
             peers_awaited_ms: OnceLock::new(),
             settings,
         })
+    }
+
+    /// Lets the handoffs of an idle node use a wide window.
+    pub(crate) fn set_idle(&self, is_idle: bool, view: &NodeView) {
+        self.ownership.allow_wide_handoffs(is_idle.then_some(view.shards().len()));
+    }
+
+    /// The length to which a command may extend a string.
+    pub(crate) fn string_bytes_max(&self) -> u64 {
+        self.settings.value_bytes_max as u64
+    }
+
+    /// For the simulator: makes this node's transactions lock after their begin entry and reply
+    /// after their commit, as large ones do.
+    #[cfg(feature = "planted-bugs")]
+    pub fn disable_fast_transactions(&self) {
+        self.has_fast_transactions.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_fast_transactions(&self) -> bool {
+        self.has_fast_transactions.load(Ordering::Relaxed)
     }
 
     /// Returns the settings that the node was started with.
@@ -266,29 +283,15 @@ impl Server {
 
     /// Returns the client statistics of one shard.
     #[must_use]
-    pub fn client_counters(&self, shard: usize) -> &ClientCounters {
+    pub(crate) fn client_counters(&self, shard: usize) -> &ClientCounters {
         let all = &self.client_counters;
         all.get(shard).unwrap_or_else(|| &all[shard % all.len()])
     }
 
     /// Returns the client statistics of all shards, indexed by shard.
     #[must_use]
-    pub fn all_client_counters(&self) -> &[ClientCounters] {
+    pub(crate) fn all_client_counters(&self) -> &[ClientCounters] {
         &self.client_counters
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[must_use]
-    pub fn door(&self, shard: usize) -> &ClientCounters {
-        self.client_counters(shard)
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[must_use]
-    pub fn doors(&self) -> &[ClientCounters] {
-        self.all_client_counters()
     }
 
     /// Returns the statistics of a group's state machine, or `None` for an unknown group.
@@ -350,11 +353,6 @@ impl Server {
         if matches!(tunable, Tunable::ScrubBytes | Tunable::ScrubSeconds) {
             self.restart_scrub();
         }
-    }
-
-    /// Whether a local replica has keys outside database 0.
-    pub(crate) fn has_databases(&self) -> bool {
-        self.ownership.databases.each().any(|groups| !groups.is_empty())
     }
 
     /// Adds up the sizes of the databases other than 0 in some local replicas.

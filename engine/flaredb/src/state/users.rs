@@ -4,14 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use engine::{NodeId, NodeView};
+use engine::NodeId;
 
 use super::Server;
-use super::versions::node_below;
 use crate::acl::Users;
 use crate::acl::log::Log;
 use crate::acl::replication::{Proposal, Report};
-use crate::kv::RELEASE_0_1_1;
 use crate::kv::users::Version;
 use crate::sync::lock;
 
@@ -68,11 +66,6 @@ impl Server {
     /// Returns the latest version of the user table that a local replica has applied.
     pub(crate) fn applied_users_version(&self) -> Version {
         *lock(&self.ownership.users_version)
-    }
-
-    /// Returns a node that is known to be too old for a change of the users.
-    pub(crate) fn node_without_users(&self, view: &NodeView) -> Option<NodeId> {
-        node_below(view, RELEASE_0_1_1, Some(RELEASE_0_1_1)).map(|(node, _)| node)
     }
 
     pub(crate) fn acl_log(&self) -> MutexGuard<'_, Log> {

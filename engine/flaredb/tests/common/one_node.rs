@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use flaredb::config::{Config, ConfigError, NodeEntry, NumberOrWord, Partial};
-use flaredb::node::Node;
+use flaredb::config::{Config, ConfigError};
+use flaredb::server::node::Node;
 pub(crate) use test_support::ports::address;
 use test_support::resp::Connection;
 use test_support::wait::wait_for;
@@ -13,27 +13,28 @@ use test_support::wait::wait_for;
 pub(crate) fn config(
     dir: &Path,
     clients: &[SocketAddr],
-    more: Partial,
+    more: &str,
 ) -> Result<Config, ConfigError> {
-    let entry =
-        |(client, id): (&SocketAddr, u64)| NodeEntry { id, peer: address(), client: *client };
-    let usual = Partial {
-        node: Some(1),
-        cluster: Some("alone".into()),
-        nodes: Some(clients.iter().zip(1..).map(entry).collect()),
-        data: Some(dir.to_owned()),
-        cores: Some(NumberOrWord::Number(2)),
-        groups: Some(4),
-        pin: Some(false),
-        log_sync: Some("dsync".into()),
-        segment_bytes: Some(16 << 20),
-        ..Partial::default()
+    let entry = |(client, id): (&SocketAddr, u64)| {
+        format!("{{ id = {id}, peer = '{}', client = '{client}' }}", address())
     };
-    Config::merge(&usual, &Partial::default(), &more)
+    let nodes = Vec::from_iter(clients.iter().zip(1..).map(entry)).join(", ");
+    let usual = format!(
+        "node = 1
+        cluster = 'alone'
+        nodes = [{nodes}]
+        data = {dir:?}
+        cores = 2
+        groups = 4
+        pin = false
+        log_sync = 'dsync'
+        segment_bytes = '16MiB'"
+    );
+    Config::from_toml(&[&usual, more])
 }
 
 /// Starts a node with this client address.
-pub(crate) fn start(dir: &Path, client: SocketAddr, more: Partial) -> Node {
+pub(crate) fn start(dir: &Path, client: SocketAddr, more: &str) -> Node {
     Node::start(&config(dir, &[client], more).unwrap()).unwrap()
 }
 

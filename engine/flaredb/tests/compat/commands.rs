@@ -1,79 +1,20 @@
-//! Released commands keep their log entries, their effects and their descriptions.
+//! The log entries of every release keep their effects, and the last release's commands keep their
+//! entries.
 
-use std::collections::BTreeSet;
 use std::fmt::Write;
-use std::net::SocketAddr;
+use std::process::Command;
 use std::{env, fs};
 
 use bytes::Bytes;
-use engine::{Admission, EvaluationBatch, GroupId, Op, RequestError, StateMachine};
-use flaredb::Settings;
+use engine::{
+    Admission, ApplyBatch, Entry, EvaluationBatch, GroupId, Index, LogId, Op, Replies,
+    RequestError, StateMachine, Term,
+};
 use flaredb::resp::reply::{self, put_command};
-use serde_json::Value;
-use test_support::release::{FIFTH, FOURTH, Release, SECOND, SIXTH, THIRD};
-use test_support::resp::connect;
+use test_support::process::run;
+use test_support::release::{FIFTH, FOURTH, SECOND, SIXTH, THIRD};
 
-use crate::common::{Client, Host, OTHER, settings, show};
-use crate::support::released::to_json;
-
-/// Queries whose reply has changed on purpose since the second release.
-const CHANGED_SINCE_SECOND: &[&str] = &[
-    // Scripts may call them.
-    "COMMAND INFO wait",
-    "COMMAND INFO waitaof",
-    // The subcommands concern every node.
-    "COMMAND DOCS script",
-    // XINFO describes its subcommands, and the trimming options concern consumer groups.
-    "COMMAND INFO xinfo",
-    "COMMAND DOCS xinfo",
-    "COMMAND DOCS xadd",
-    "COMMAND DOCS xtrim",
-    // CLIENT has the subcommand REPLY.
-    "COMMAND INFO client",
-    "COMMAND DOCS client",
-    // There are several databases.
-    "COMMAND DOCS flushdb",
-    "COMMAND DOCS move",
-    "COMMAND DOCS select",
-    // The role depends on the port.
-    "COMMAND DOCS role",
-];
-
-/// The same since the third release.
-const CHANGED_SINCE_THIRD: &[&str] = &["COMMAND DOCS role"];
-
-/// The same since the fourth release. SENTINEL has the subcommand CKQUORUM.
-const CHANGED_SINCE_FOURTH: &[&str] =
-    &["COMMAND DOCS role", "COMMAND DOCS sentinel", "COMMAND INFO sentinel"];
-
-/// The same since the fifth release.
-const CHANGED_SINCE_FIFTH: &[&str] = CHANGED_SINCE_FOURTH;
-
-/// The second release had no users, so its ACL categories are not binding.
-fn remove_categories(info: &mut Value) {
-    info[6] = Value::Null;
-    info[9].as_array_mut().unwrap().iter_mut().for_each(remove_categories);
-}
-
-/// Asserts that `COMMAND INFO` and `COMMAND DOCS` describe each command as the releases did.
-pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
-    assert_descriptions(node, SECOND, CHANGED_SINCE_SECOND);
-    assert_descriptions(node, THIRD, CHANGED_SINCE_THIRD);
-    assert_descriptions(node, FOURTH, CHANGED_SINCE_FOURTH);
-    assert_descriptions(node, FIFTH, CHANGED_SINCE_FIFTH);
-}
-
-fn assert_descriptions(node: SocketAddr, release: Release, changed: &[&str]) {
-    let mut connection = connect(node);
-    for line in release.lines("command-replies.jsonl") {
-        let (query, mut expected): (String, Value) = serde_json::from_str(&line).unwrap();
-        let mut reply = to_json(&connection.call(&Vec::from_iter(query.split(' '))).unwrap());
-        if release == SECOND && query.starts_with("COMMAND INFO ") {
-            [&mut reply[0], &mut expected[0]].into_iter().for_each(remove_categories);
-        }
-        assert_eq!(reply != expected, changed.contains(&&*query), "{query}:\n{reply}\n{expected}");
-    }
-}
+use crate::common::{Client, Host, settings, show};
 
 /// Replaces a script's request with its effects, as a leader does before it proposes them.
 fn evaluate(host: &mut Host, group: GroupId, write: &mut Bytes) {
@@ -144,74 +85,81 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
     text + &format!("  reply {}\n", show(&reply).escape_debug().to_string().replace("\\'", "'"))
 }
 
-/// Releases before 0.1.3 put a script's start time and ID into its queries for excerpts, to order
-/// the turns of scripts. The lock queue has replaced those turns, so both fields are now zero.
-fn without_turn(line: &str) -> String {
-    // The length and the header of such a query, for a key of one byte.
-    let header = "011d000000000000000001";
-    match line.split_once(&format!("21{header}")).filter(|_| line.contains(" query ")) {
-        Some((before, rest)) => format!("{before}13{header}{}0000{}", &rest[..2], &rest[34..]),
-        None => line.to_owned(),
+/// Applies recorded entries to new groups, and compares their versions, the checksums of their
+/// replies and the digests. Returns the number of digests.
+fn replay(name: &str, lines: &[String]) -> usize {
+    let mut groups = Host::new(2).groups;
+    let (mut indexes, mut all_replies, mut digests) = ([0; 2], [Vec::new(), Vec::new()], 0);
+    for (number, line) in (1..).zip(lines) {
+        let words = Vec::from_iter(line.split_whitespace());
+        let ["group", group, kind, .., value] = words[..] else { continue };
+        let place = group.parse::<usize>().unwrap() - 1;
+        let (kv, at) = (&mut groups[place], format!("{name}, line {number}"));
+        match kind {
+            "entry" => {
+                let data = Bytes::from(hex::decode(value).unwrap());
+                assert_eq!(format!("v{}", kv.command_version(&data)), words[3], "{at}");
+                indexes[place] += 1;
+                let entries = [Entry::command(LogId::new(Term(1), Index(indexes[place])), data)];
+                let mut replies = Replies::default();
+                kv.apply(&mut ApplyBatch::new(&entries, &mut replies));
+                let completed = replies.completed().iter().flat_map(|(_, reply)| reply).flatten();
+                all_replies[place].extend(replies.reply(0).iter().chain(completed));
+            }
+            "replies" => {
+                let sum = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&all_replies[place]);
+                assert_eq!(format!("{sum:08x}"), value, "{at}");
+            }
+            "digest" => {
+                assert_eq!(format!("{:016x}", kv.digest()), value, "{at}");
+                digests += 1;
+            }
+            _ => assert_eq!(kind, "query", "{at}"),
+        }
+    }
+    digests
+}
+
+#[test]
+fn the_entries_of_every_release_keep_their_effects() {
+    for release in [SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+        assert!(replay(&format!("{release:?}"), &release.lines("entries.txt")) > 100);
     }
 }
 
+/// These logs have the transactions, the mail and the work limits of versions 5 to 13.
+#[test]
+fn forms_that_are_no_longer_written_keep_their_effects_and_replies() {
+    let text = run(Command::new("gzip").args(["-dc", "tests/compat/earlier-forms.txt.gz"]));
+    let lines = Vec::from_iter(text.lines().map(str::to_owned));
+    let logs = lines.chunk_by(|_, line| line.starts_with(' '));
+    assert_eq!(Vec::from_iter(logs.map(|log| replay(&log[0], log))), [2; 6]);
+}
+
 /// In `entries.txt`, each command is followed by its indented transcript. The commands from the
-/// first `SELECT` on use the standalone port.
-///
-/// `RECORD_ENTRIES=N` rewrites the transcripts of the release with command version `N`, which is
+/// first `SELECT` on use the standalone port. `RECORD_ENTRIES=1` rewrites the transcripts, which is
 /// valid only in a checkout of that release.
-fn assert_entries_are_kept(release: Release, command_version: u8) {
-    let is_recording = env::var("RECORD_ENTRIES") == Ok(command_version.to_string());
+#[test]
+fn the_commands_of_the_last_release_keep_their_entries_and_replies() {
+    let is_recording = env::var_os("RECORD_ENTRIES").is_some();
     // Some entries contain this setting, so it has the release's default.
-    let value_bytes_max = if release.is_at_least(FOURTH) { 16 << 20 } else { 1 << 20 };
-    let mut host = Host::with(Settings { value_bytes_max, ..settings(2) });
+    let mut host = Host::with(flaredb::Settings { value_bytes_max: 16 << 20, ..settings(2) });
     host.groups = [1, 2].map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).into();
-    host.view.note_command_version(OTHER, command_version);
     let mut client = host.connect();
     let mut standalone = Some(host.connect_standalone());
-    let lines = release.lines("entries.txt");
     let mut recorded = String::new();
-    for expected in lines.chunk_by(|_, line| line.starts_with(' ')) {
+    for expected in SIXTH.lines("entries.txt").chunk_by(|_, line| line.starts_with(' ')) {
         client = standalone.take_if(|_| expected[0].starts_with("SELECT ")).unwrap_or(client);
         let transcript = transcribe(&mut host, &mut client, &expected[0]);
         if !is_recording {
             // A page of SCAN may end anywhere, so only its first query is fixed.
-            let fixed = if expected[0].starts_with("SCAN ") { 2 } else { usize::MAX };
-            let expected = Vec::from_iter(expected.iter().take(fixed).map(|it| without_turn(it)));
+            let fixed = if expected[0].starts_with("SCAN ") { 2 } else { expected.len() + 1 };
+            let expected = &expected[..fixed.min(expected.len())];
             assert_eq!(Vec::from_iter(transcript.lines().take(fixed)), expected);
         }
         recorded += &transcript;
     }
     if is_recording {
-        fs::write(release.path("entries.txt"), recorded).unwrap();
+        fs::write(SIXTH.path("entries.txt"), recorded).unwrap();
     }
-}
-
-#[test]
-fn released_commands_keep_their_entries_and_effects() {
-    assert_entries_are_kept(SECOND, 5);
-    assert_entries_are_kept(THIRD, 13);
-    assert_entries_are_kept(FOURTH, 14);
-    assert_entries_are_kept(FIFTH, 15);
-    assert_entries_are_kept(SIXTH, 16);
-}
-
-#[test]
-fn every_released_data_command_has_a_recorded_entry() {
-    [SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(assert_entries_are_complete);
-}
-
-fn assert_entries_are_complete(release: Release) {
-    let lines = release.lines("entries.txt");
-    let name = |line: &String| line.split(' ').next().unwrap().to_lowercase();
-    let recorded = BTreeSet::from_iter(lines.iter().map(name));
-    let mut missing = Vec::new();
-    for line in release.lines("command-replies.jsonl") {
-        let (query, reply): (String, Value) = serde_json::from_str(&line).unwrap();
-        let Some(name) = query.strip_prefix("COMMAND INFO ") else { continue };
-        let flags = reply[0][2].as_array().unwrap();
-        let is_data = flags.iter().any(|flag| flag == "write" || flag == "readonly");
-        missing.extend((is_data && !recorded.contains(name)).then(|| name.to_owned()));
-    }
-    assert_eq!(missing, [""; 0], "{release:?}");
 }

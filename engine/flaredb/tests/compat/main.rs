@@ -6,7 +6,6 @@ mod commands;
 #[path = "../common/mod.rs"]
 mod common;
 mod data;
-mod interface;
 mod reference;
 #[path = "../support/mod.rs"]
 mod support;

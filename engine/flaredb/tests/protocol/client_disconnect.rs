@@ -3,7 +3,6 @@
 use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
-use flaredb::config::{LimitsEntry, Partial};
 use test_support::resp::{Connection, Value, connect};
 use test_support::wait::wait_for;
 
@@ -13,7 +12,7 @@ use crate::common::one_node::{address, start};
 fn only_killed_and_idle_clients_are_disconnected() {
     let dir = test_support::temp_dir();
     let addr = address();
-    let node = start(dir.path(), addr, Partial::default());
+    let node = start(dir.path(), addr, "");
     // On both cores.
     let mut clients = [0; 4].map(|_| connect(addr));
     let ids = clients.each_mut().map(|client| client.run("CLIENT ID").integer());
@@ -40,8 +39,7 @@ fn only_killed_and_idle_clients_are_disconnected() {
 fn a_client_over_the_limit_gets_an_error() {
     let dir = test_support::temp_dir();
     let addr = address();
-    let limits = LimitsEntry { connections_max: Some(2), ..LimitsEntry::default() };
-    let node = start(dir.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
+    let node = start(dir.path(), addr, "limits.connections_max = 2");
     let mut clients = [0; 2].map(|_| connect(addr));
     for client in &mut clients {
         assert_eq!(client.run_exact("PING"), "+PONG");
@@ -62,7 +60,7 @@ fn a_client_over_the_limit_gets_an_error() {
 fn a_protocol_error_is_delivered_before_the_connection_closes() {
     let dir = test_support::temp_dir();
     let addr = address();
-    let node = start(dir.path(), addr, Partial::default());
+    let node = start(dir.path(), addr, "");
     let (mut client, mut replies) = (test_support::connect(addr), String::new());
     client.write_all(b"PING\r\n*x\r\nPING\r\n").unwrap();
     client.read_to_string(&mut replies).unwrap();
@@ -74,7 +72,7 @@ fn a_protocol_error_is_delivered_before_the_connection_closes() {
 fn a_command_sent_byte_by_byte_gets_a_reply() {
     let dir = test_support::temp_dir();
     let addr = address();
-    let node = start(dir.path(), addr, Partial::default());
+    let node = start(dir.path(), addr, "");
     let mut client = connect(addr);
     for byte in b"*2\r\n$4\r\nECHO\r\n$5\r\nhello\r\n" {
         client.send(&[*byte]).unwrap();

@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use flaredb::config::{Config, Partial};
-use flaredb::node::Node;
+use flaredb::config::Config;
+use flaredb::server::node::Node;
 use flaredb::slots::slot_of;
 use test_support::ports::port_with;
 use test_support::resp::{Connection, Reply, Value, connect};
@@ -16,8 +16,7 @@ fn two_ports() -> SocketAddr {
 }
 
 fn config(dir: &std::path::Path, clients: &[SocketAddr]) -> Result<Config, String> {
-    let more = Partial { client_endpoint: Some("core".into()), ..Partial::default() };
-    one_node::config(dir, clients, more).map_err(|error| error.to_string())
+    one_node::config(dir, clients, "client_endpoint = 'core'").map_err(|error| error.to_string())
 }
 
 /// Returns the first slot, last slot, port and node ID of each range in CLUSTER SLOTS.

@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::thread;
 
-use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::put_command;
 use test_support::resp::{Reply, connect};
 use test_support::wait::wait_for;
@@ -42,9 +41,8 @@ fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
 fn a_flood_is_paced_only_while_others_ask() {
     let dir = test_support::temp_dir();
     let addr = address();
-    let limits = LimitsEntry { flood_bytes_per_second: Some(RATE), ..LimitsEntry::default() };
-    let node = start(dir.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
-    let pauses = |core: usize| node.view().shards()[core].throttle_pauses().read();
+    let node = start(dir.path(), addr, &format!("limits.throttle_bytes_per_second = {RATE}"));
+    let pauses = |core: usize| node.view().shards()[core].throttle_pauses.read();
     // Connections are assigned round-robin, so this one goes to core 0.
     let mut interactive = connect(addr);
     wait_until_ready(&mut interactive);

@@ -15,12 +15,12 @@ mod steps;
 mod values;
 mod work;
 
-use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};
+use engine::{GroupId, LogId, Op, StateMachine, Ticket};
 use flaredb::kv::handoff::Control;
-use flaredb::kv::{COMMAND_VERSION, CutTransactions, Held};
+use flaredb::kv::{CutTransactions, Held};
 use flaredb::slots::SlotRange;
 
-use crate::common::{Client, Host, OTHER};
+use crate::common::{Client, Host};
 
 /// With two groups, `bar` is in the first and `foo` in the second.
 fn two_groups() -> (Host, Client) {
@@ -50,43 +50,6 @@ fn finish(host: &mut Host, client: &mut Client, begun: Begun) -> String {
     let outcome = host.take_completed(begun.group, begun.entry).unwrap();
     client.settle(host, begun.ticket, outcome);
     String::from_utf8(client.send(host, b"")).unwrap()
-}
-
-#[test]
-fn keys_in_several_slots_need_every_node_upgraded() {
-    let (mut host, mut client) = two_groups();
-    host.view.note_command_version(OTHER, 2);
-    let refusal = "-CROSSSLOT Keys in request don't hash to the same slot, and node 2 runs an \
-                   older version; upgrade it first";
-    assert_eq!(client.text(&mut host, "MSET foo 1 bar 2"), refusal);
-    // The standalone port then sends a pipeline one command at a time.
-    let replies = host.connect_standalone().send(&mut host, "INCR foo\r\n".repeat(5).as_bytes());
-    assert_eq!(replies, b":1\r\n:2\r\n:3\r\n:4\r\n:5\r\n");
-    assert!(host.logs[1].iter().all(|(_, entry)| host.groups[1].command_version(entry) == 0));
-}
-
-#[test]
-fn a_command_waits_briefly_for_the_version_of_a_new_node() {
-    let (mut host, mut client) = two_groups();
-    let mut nodes = host.view.nodes().to_vec();
-    nodes.push(NodeSpec { id: NodeId(3), ..nodes[0].clone() });
-    host.view.note_nodes(nodes);
-    let mut impatient = host.connect();
-    let tick = |host: &mut Host, client: &mut Client| {
-        let (_, _, ticket) = client.requests.pop_front().expect("the connection is paused");
-        client.settle(host, ticket, Ok(Default::default()));
-    };
-    impatient.feed(&host, b"MSET foo 1 bar 2\r\n");
-    host.unix_ms += 3000;
-    tick(&mut host, &mut impatient);
-    assert!(impatient.send(&mut host, b"").starts_with(b"-CROSSSLOT"));
-
-    client.feed(&host, b"RPUSH list 1\r\nMSET foo 1 bar 2\r\n");
-    tick(&mut host, &mut client);
-    client.feed(&host, b"");
-    host.view.note_command_version(NodeId(3), COMMAND_VERSION);
-    tick(&mut host, &mut client);
-    assert_eq!(client.send(&mut host, b""), b":1\r\n+OK\r\n");
 }
 
 #[test]
@@ -153,7 +116,7 @@ fn a_retry_that_overlaps_its_first_attempt_gets_the_same_reply() {
 }
 
 #[test]
-fn a_rename_keeps_deadlines_and_refuses_a_large_value_during_an_upgrade() {
+fn a_rename_keeps_deadlines() {
     let (mut host, mut client) = two_groups();
     let at = host.unix_ms + 900_000;
     client.text(&mut host, "HSET foo f 1 g 2");
@@ -167,16 +130,6 @@ fn a_rename_keeps_deadlines_and_refuses_a_large_value_during_an_upgrade() {
     assert_eq!(client.text(&mut host, "HPEXPIRETIME bar FIELDS 2 f g"), format!("[:{at} :-1]"));
     assert_eq!(client.text(&mut host, "PEXPIRETIME bar"), format!(":{}", at + 1));
 
-    for field in [b"a", b"b", b"c", b"d"] {
-        client.raw(&mut host, &[b"HSET", b"bar", field, &[b'x'; 1 << 20]]);
-    }
-    host.view.note_command_version(OTHER, 13);
-    assert!(client.text(&mut host, "RENAME bar foo").contains("exceed 4 MiB"));
-    assert_eq!(
-        [client.text(&mut host, "HLEN bar"), client.text(&mut host, "HLEN foo")],
-        [":6", ":0"]
-    );
-    // The destination's size does not matter.
     client.raw(&mut host, &[b"SET", b"foo", b""]);
     assert_eq!(client.text(&mut host, "RENAMENX foo bar"), ":0");
     assert_eq!(client.text(&mut host, "RENAME foo bar"), "OK");
@@ -232,54 +185,5 @@ fn a_cut_shows_a_transaction_whole_from_its_commit_point_on() {
         let is_expected =
             |held| matches!(held, Held::String(value) if value == expected.as_bytes());
         assert_eq!(Vec::from_iter(unlocked.map(|(.., held)| is_expected(held))), [true; 2]);
-    }
-}
-
-#[test]
-fn the_formats_do_not_change() {
-    let (mut host, mut client) = two_groups();
-    host.view.note_command_version(OTHER, 5);
-    client.send(&mut host, b"HSET foo f 1\r\nSET bar 1 PX 5000\r\nWATCH bar\r\n");
-    client.send(&mut host, b"MULTI\r\nCOPY foo {bar}2\r\nMGET foo bar\r\nDEL foo\r\nPING\r\n");
-    client.feed(&host, b"EXEC\r\n");
-    // After this refusal the node sends the transaction without a session of its own.
-    let (_, _, ticket) = client.requests.pop_front().unwrap();
-    client.settle(&host, ticket, Err(engine::RequestError::TooLarge));
-    begin(&mut host, &mut client, "");
-    assert!(host.deliver(2, 1));
-    let mut queued = host.connect();
-    begin(&mut host, &mut queued, "INCR bar");
-    let mut bytes = Vec::new();
-    loop {
-        for kv in &mut host.groups {
-            kv.begin_snapshot();
-            while kv.snapshot_chunk(1 << 16, &mut bytes) {}
-        }
-        if !host.deliver_mail() {
-            break;
-        }
-    }
-    bytes.extend(host.logs.concat().into_iter().flat_map(|(_, entry)| entry));
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 2_820_872_010);
-}
-
-#[test]
-fn checked_entries_are_written_only_once_every_node_is_upgraded() {
-    let (mut host, mut client) = two_groups();
-    let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
-    for version in [5, 12, 13] {
-        host.view.note_command_version(OTHER, version);
-        let once = format!("FLARE.ONCE {session} {version} 0");
-        for commands in [
-            "MULTI\r\nGET bar\r\nDEL bar\r\nEXEC".to_owned(),
-            "MULTI\r\nGET bar\r\nDEL foo\r\nEXEC".to_owned(),
-            format!("{once} INCR bar"),
-            format!("{once} DEL bar foo"),
-        ] {
-            let before = host.logs[0].len();
-            client.send(&mut host, format!("{commands}\r\n").as_bytes());
-            let needed = host.groups[0].command_version(&host.logs[0][before].1);
-            assert_eq!(needed == 6, version == 13, "{commands} needs version {needed}");
-        }
     }
 }

@@ -5,7 +5,6 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use flaredb::config::Partial;
 use flaredb::resp::reply::put_command;
 use test_support::connect;
 
@@ -62,9 +61,9 @@ fn bulk(value: &[u8]) -> Vec<u8> {
 }
 
 /// A node that has a value of each length.
-fn node(dir: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
+fn node(dir: &tempfile::TempDir) -> (flaredb::server::node::Node, SocketAddr) {
     let client = address();
-    let node = start(dir.path(), client, Partial::default());
+    let node = start(dir.path(), client, "");
     let mut transcript = Transcript::default();
     for length in LENGTHS {
         transcript.push(&[b"SET", format!("{{x}}{length}").as_bytes(), value(length)], b"+OK\r\n");

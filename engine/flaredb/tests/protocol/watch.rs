@@ -2,7 +2,7 @@
 
 use engine::RequestError;
 
-use crate::common::{Client, Host, OTHER, settings};
+use crate::common::{Client, Host, settings};
 
 /// The commands before `WATCH k`, and those of another client that leave `k` as it was.
 const WRITES: &[(&str, &str)] = &[
@@ -90,15 +90,12 @@ fn a_command_that_does_not_write_the_key_aborts_nothing() {
 }
 
 #[test]
-fn watch_logs_one_entry_per_group_once_every_node_has_the_version() {
-    for (version, entries) in [(13, 0), (14, 1)] {
-        let host = &mut Host::with_scripts(settings(4));
-        host.view.note_command_version(OTHER, version);
-        let mut client = host.connect_standalone();
-        run(&mut client, host, "FLUSHALL; WATCH a b c d e f k");
-        assert_eq!(Vec::from_iter(host.logs.iter().map(Vec::len)), [1 + entries; 4]);
-        assert_eq!(run(&mut client, host, "SET k 1; MULTI; SET k 2; EXEC"), "nil");
-    }
+fn watch_logs_one_entry_per_group() {
+    let host = &mut Host::with_scripts(settings(4));
+    let mut client = host.connect_standalone();
+    run(&mut client, host, "FLUSHALL; WATCH a b c d e f k");
+    assert_eq!(Vec::from_iter(host.logs.iter().map(Vec::len)), [2; 4]);
+    assert_eq!(run(&mut client, host, "SET k 1; MULTI; SET k 2; EXEC"), "nil");
 }
 
 #[test]

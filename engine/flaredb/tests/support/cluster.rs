@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use engine::Engine;
-use flaredb::config::{Config, Partial};
+use flaredb::config::Config;
 use tempfile::TempDir;
 use test_support::disks::{Disk, Disks};
 use test_support::hosts::{Hosts, PASSWORD};
@@ -366,8 +366,7 @@ impl Cluster {
 
     /// Starts a node in this process that announces command version 1.
     pub(crate) fn start_old_version(&self, node: usize) -> Engine {
-        let settings: Partial = toml::from_str(&self.layout.toml(node, &self.data(node))).unwrap();
-        let config = Config::merge(&settings, &Partial::default(), &Partial::default()).unwrap();
+        let config = Config::from_toml(&[&self.layout.toml(node, &self.data(node))]).unwrap();
         let (server, mut older) = (flaredb::Server::new(config.settings()), config.engine());
         older.command_version = 1;
         let machine = move |group| Box::new(server.state_machine(group, config.cluster_id())) as _;

@@ -326,14 +326,3 @@ fn a_missing_replica_is_rebuilt_and_no_quorum_is_forced() {
     assert!(status.text().contains(" voters=3,4 "), "{status:?}");
     assert_values(&cluster, &keys);
 }
-
-#[test]
-fn it_is_refused_while_the_version_of_a_node_is_unknown() {
-    let mut cluster = Cluster::prepare("autopilot-old").with_groups(1);
-    (1..=2).for_each(|node| cluster.start_node(node));
-    wait_for("the autopilot is refused", || {
-        let error = cluster.admin(1, "autopilot on").unwrap_err();
-        require(error.contains("node 3 is down and its version is unknown"), error)
-    });
-    assert_eq!(record(&cluster, 1), Record::default());
-}

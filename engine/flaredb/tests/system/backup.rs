@@ -79,7 +79,7 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
         wait_for("some writes succeed", || count.load(Ordering::Relaxed) >= 50);
         let (known, at) = (count.load(Ordering::Relaxed), from.client(1).to_string());
         thread::scope(|scope| {
-            scope.spawn(|| flaredb(&["backup", "--patience", "60s", "--at", &at, file]).unwrap());
+            scope.spawn(|| flaredb(&["backup", "--timeout", "60s", "--at", &at, file]).unwrap());
             thread::sleep(Duration::from_millis(50));
             from.kill(2);
         });

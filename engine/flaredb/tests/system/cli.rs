@@ -1,4 +1,4 @@
-//! Tests the command line: errors, help, aliases, `--check` and generated files.
+//! Tests the command line: errors, help, `--check` and generated files.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -231,49 +231,13 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
     assert!(settings >= 25, "{help}");
 }
 
-const KEYS: [&str; 2] = ["on_wal_corruption", "on_log_damage"];
-const VARIABLES: [&str; 2] = ["FLAREDB_ON_WAL_CORRUPTION", "FLAREDB_ON_LOG_DAMAGE"];
-const FLAGS: [&str; 2] = ["--on-wal-corruption=isolate", "--on-log-damage=isolate"];
-
 #[test]
-fn precedence_holds_across_spellings() {
-    let dir = tempfile::tempdir().unwrap();
-    for key in KEYS {
-        for variable in VARIABLES {
-            for flag in FLAGS {
-                let mut check = check(dir.path(), &format!("{key} = 'isolate'"));
-                assert_eq!(effective(&mut check, KEYS[0]), "file isolate");
-                assert_eq!(effective(check.env(variable, "fail"), KEYS[0]), "environment fail");
-                assert_eq!(effective(check.arg(flag), KEYS[0]), "flag isolate");
-            }
-        }
-    }
-}
-
-#[test]
-fn both_spellings_in_one_source_are_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let both = KEYS.map(|key| format!("{key} = 'fail'\n")).concat();
-    let error = refused(&check(dir.path(), &both).output().unwrap());
-    assert!(error.contains("`on_wal_corruption` and its alias `on_log_damage`"), "{error}");
-    let both = VARIABLES.map(|name| (name, "fail"));
-    let error = refused(&check(dir.path(), "").envs(both).output().unwrap());
-    assert!(VARIABLES.iter().all(|name| error.contains(name)), "{error}");
-    assert_eq!(check(dir.path(), "").args(FLAGS).output().unwrap().status.code(), Some(2));
-}
-
-#[test]
-fn patience_is_an_alias_of_timeout() {
-    for words in [&["admin"][..], &["admin", "node", "list"], &["backup"], &["restore"]] {
-        for flag in ["--timeout", "--patience"] {
-            // clap parses the value, then exits at --help without connecting.
-            let parse =
-                |value| flaredb_command(words).args([flag, value, "--help"]).output().unwrap();
-            assert!(parse("5s").status.success(), "{words:?} {flag}");
-            let error = String::from_utf8(parse("soon").stderr).unwrap();
-            assert!(error.contains("invalid value 'soon' for '--timeout"), "{error}");
-        }
-    }
+fn a_flag_overrides_a_variable_and_that_the_file() {
+    let (dir, key) = (tempfile::tempdir().unwrap(), "on_wal_corruption");
+    let mut check = check(dir.path(), "on_wal_corruption = 'isolate'");
+    assert_eq!(effective(&mut check, key), "file isolate");
+    assert_eq!(effective(check.env("FLAREDB_ON_WAL_CORRUPTION", "fail"), key), "environment fail");
+    assert_eq!(effective(check.arg("--on-wal-corruption=isolate"), key), "flag isolate");
 }
 
 #[test]

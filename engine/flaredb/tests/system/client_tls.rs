@@ -5,8 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use flaredb::config::{ClientTlsEntry, Partial};
-use flaredb::node::Node;
+use flaredb::server::node::Node;
 use test_support::ports::address;
 use test_support::{connect, temp_dir};
 
@@ -17,9 +16,10 @@ use crate::support::tools::{self, flaredb_command};
 /// Starts a node that requires client TLS, and returns its address too.
 fn start(dir: &Path, ca: Option<PathBuf>) -> (Node, SocketAddr) {
     let addr = address();
-    let tls = ClientTlsEntry { cert: dir.join("own.pem"), key: dir.join("own.key"), ca };
-    let more = Partial { client_tls: Some(tls), ..Partial::default() };
-    (one_node::start(&dir.join(addr.port().to_string()), addr, more), addr)
+    let [cert, key] = ["own.pem", "own.key"].map(|name| dir.join(name));
+    let ca = ca.map_or(String::new(), |ca| format!("ca = {ca:?}"));
+    let more = format!("[client_tls]\ncert = {cert:?}\nkey = {key:?}\n{ca}");
+    (one_node::start(&dir.join(addr.port().to_string()), addr, &more), addr)
 }
 
 /// Returns the output of redis-cli, or `None` if it is missing or lacks TLS.

@@ -134,7 +134,7 @@ fn a_backup_succeeds_although_every_snapshot_is_corrupt() {
         (1..=3).for_each(|node| corrupt(&snapshot(&cluster, node, keys), 7));
         let replaced = || (1..=3).map(|n| metric(&cluster, n, "snapshots_replaced")).sum::<u64>();
         let before = replaced();
-        let words = ["backup", "--patience", "60s", "--at", &at, file.to_str().unwrap()];
+        let words = ["backup", "--timeout", "60s", "--at", &at, file.to_str().unwrap()];
         let output = Command::new(PROGRAM).args(words).args(flags).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         let output = String::from_utf8(output.stderr).unwrap();

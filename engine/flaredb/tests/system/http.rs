@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
-use flaredb::config::{Config, NumberOrWord, Partial};
-use flaredb::node::Node;
+use flaredb::config::Config;
+use flaredb::server::node::Node;
 use serde_json::json;
 use test_support::ports::address;
 use test_support::resp::connect;
@@ -15,13 +15,8 @@ use crate::support::node::{http_get, retry_at};
 use crate::support::tools::{flaredb, flaredb_command};
 
 fn config(directory: &std::path::Path, http: SocketAddr) -> Config {
-    let flags = Partial {
-        cores: Some(NumberOrWord::Number(1)),
-        groups: Some(2),
-        http: Some(http),
-        ..Partial::default()
-    };
-    one_node::config(directory, &[address()], flags).unwrap()
+    let more = format!("cores = 1\ngroups = 2\nhttp = '{http}'");
+    one_node::config(directory, &[address()], &more).unwrap()
 }
 
 /// Returns the status and the body.
@@ -94,7 +89,7 @@ fn check_alerts(metrics: &str) {
     let words = alerts.split(|c: char| !c.is_alphanumeric() && c != '_');
     let names: Vec<&str> = words.filter(|word| word.starts_with("flaredb_")).collect();
     // A single node has no peer connections.
-    for name in names.iter().filter(|name| !name.starts_with("flaredb_lane_")) {
+    for name in names.iter().filter(|name| !name.starts_with("flaredb_peer_")) {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "there is no {name}");
     }
     assert!(names.len() > 6 && metrics.contains("flaredb_slots_served 16384"));

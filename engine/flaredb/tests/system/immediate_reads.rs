@@ -1,6 +1,5 @@
 //! Reads that a node of one core answers while it parses them.
 
-use flaredb::config::{NumberOrWord, Partial};
 use test_support::resp::connect;
 
 use crate::common::one_node;
@@ -8,8 +7,7 @@ use crate::common::one_node;
 #[test]
 fn immediate_reads_are_counted_monitored_and_authorized() {
     let (dir, address) = (test_support::temp_dir(), one_node::address());
-    let one_core = Partial { cores: Some(NumberOrWord::Number(1)), ..Partial::default() };
-    let node = one_node::start(dir.path(), address, one_core);
+    let node = one_node::start(dir.path(), address, "cores = 1");
     let mut client = connect(address);
     one_node::wait_until_ready(&mut client);
     client.run_ok("SET a 1");

@@ -109,7 +109,7 @@ fn many_writers_wait_their_turn_in_bounded_memory() {
         assert_eq!(connect(addr).call(&["INCR", "small"]).unwrap().integer(), 1);
     });
     assert!(stalled[0].is_closed_soon());
-    assert!(core_number(cluster.client(node), "clients_cut_off") <= 2);
+    assert!(core_number(cluster.client(node), "clients_evicted") <= 2);
     for node in 1..=3 {
         let peak = peak_bytes(cluster.process(node).pid()) as usize / MIB;
         println!("node {node} took {peak} MiB");
@@ -134,7 +134,7 @@ fn a_large_request_overtakes_slow_uploads() {
         assert_eq!(client.receive().unwrap().text(), "PONG");
     }
     assert_eq!(connect(addr).call(&["SET", "b", &"v".repeat(MIB)]).unwrap().text(), "OK");
-    assert_eq!(core_number(cluster.client(1), "clients_cut_off"), 0);
+    assert_eq!(core_number(cluster.client(1), "clients_evicted"), 0);
     slow[0].send(rest).unwrap();
     assert_eq!(slow[0].receive().unwrap().text(), "OK");
 }
@@ -165,7 +165,7 @@ fn large_reads_are_refused_above_the_output_limit_unless_they_share_their_value(
         assert!(lengths.len() >= 2 && lengths.iter().all(|length| *length == VALUE_BYTES));
         assert_eq!(lengths.len() == replies.len(), is_shared, "{words:?}");
     }
-    assert_eq!(core_number(addr, "clients_cut_off"), 0);
+    assert_eq!(core_number(addr, "clients_evicted"), 0);
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn half_commands_cost_bounded_memory() {
         let _ = connection.send(half);
         open.push(connection);
     }
-    wait_for("a client is evicted", || core_number(address, "clients_cut_off") > 0);
+    wait_for("a client is evicted", || core_number(address, "clients_evicted") > 0);
     let grown = resident(address).saturating_sub(before);
     println!("400 incomplete commands of 900 KB cost {} KiB", grown >> 10);
     // The limit is 64 MiB, and a growing buffer allocates up to twice its length.

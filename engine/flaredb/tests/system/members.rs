@@ -325,7 +325,7 @@ fn members_change_while_nodes_are_killed_and_paused() {
     let clients = cluster.layout.clients.clone();
     let changes = Background::start(move |results: &mut Vec<bool>, turn| {
         let lines = ["node replace 3 4", "node replace 4 3", "node drain 1 --leaders-only"];
-        let line = format!("{} --patience 3s", lines[turn as usize % 3]);
+        let line = format!("{} --timeout 3s", lines[turn as usize % 3]);
         results.push(admin(clients[turn as usize % 4], &line).is_ok());
         // A failed command is not repeated, so the next one finds its change half done.
         let _ = admin(clients[3], "node drain 1 --undo");

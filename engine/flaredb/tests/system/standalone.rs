@@ -96,12 +96,12 @@ fn a_local_read_takes_one_turn_including_its_reply() {
     let mut client = connect(addr);
     // Timers add turns to a slow round.
     wait_for("a round has no idle turns", || {
-        let before = core_number(addr, "turns");
+        let before = core_number(addr, "loop_iterations");
         for _ in 0..reads {
             client.run("GET key");
             // Otherwise the next request could share the turn of the completed send.
             std::thread::sleep(std::time::Duration::from_micros(200));
         }
-        (reads..reads * 3 / 2).contains(&(core_number(addr, "turns") - before))
+        (reads..reads * 3 / 2).contains(&(core_number(addr, "loop_iterations") - before))
     });
 }

@@ -77,13 +77,6 @@ impl ConfState {
             && (!voters.is_empty() || *self == Self::default())
     }
 
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    #[must_use]
-    pub fn is_sound(&self) -> bool {
-        self.is_valid()
-    }
-
     /// Returns the canonical payload of a [`crate::EntryKind::ConfChange`]: one byte for
     /// `auto_leave`, then the four lists in field order, each as a length byte followed by
     /// little-endian 8-byte node IDs.

@@ -93,7 +93,6 @@ impl<'a> Applier<'a> {
             self.machine.descriptor_mut().version = class.version;
         }
         self.depth_max = class.depth_max();
-        self.machine.store.registry().agreement().raise_entry_format(class.format);
         let entry = wire::take(&mut body);
         self.machine.changes += u64::from(!matches!(entry, Some(Entry::Compare)));
         match entry {

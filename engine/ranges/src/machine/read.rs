@@ -194,7 +194,7 @@ impl Reader {
                     Some(bounds) => super::merge::page_end(self.view(), bounds, bytes)?,
                     None => None,
                 };
-                wire::append(reply, &(self.store.registry().agreement().entry_format(), end));
+                wire::append(reply, &(wire::BATCH_FORMAT, end));
             }
             Some(Query::Scrub(start)) => {
                 wire::append(reply, &scrub::step(self.view(), &self.total, &start)?)

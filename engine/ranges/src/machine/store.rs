@@ -19,7 +19,7 @@ use crate::service::{EncodedService, Service};
 use crate::spans::Span;
 use crate::storage::{Change, Snapshot, Storage};
 use crate::sync::{lock, read_lock, write_lock};
-use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT, TrailingTime, decode_stored, take_stored};
+use crate::wire::{self, BATCH_FORMAT, FORMAT, TrailingTime, decode_stored, take_stored};
 
 /// A range of the split size has at least this many buckets. A split reads one of them.
 const BUCKETS_PER_RANGE: u64 = 512;
@@ -196,13 +196,12 @@ impl Store {
             return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
         }
         let (format, last_namespace) = self.get(Record::Node, 0)?.unwrap_or((FORMAT, 0));
-        if !(FORMAT..=NEWEST_ENTRY_FORMAT).contains(&format) {
+        if !(FORMAT..=BATCH_FORMAT).contains(&format) {
             let message = format!("the database has format {format}; upgrade this program");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         self.0.last_namespace.fetch_max(last_namespace, Relaxed);
         self.0.stored_entry_format.store(format, Relaxed);
-        self.registry().agreement().raise_entry_format(format);
         // A node must start on a full disk.
         if let Err(error) = self.delete_garbage(self.records(Record::Garbage)?) {
             tracing::warn!(%error, "failed to delete a removed replica; the next start retries");
@@ -322,8 +321,7 @@ impl Store {
     /// The record has the entry format, so that a release that lacks it does not start. Call this
     /// with the lock on the layouts.
     fn node_record(&self) -> Change {
-        let format = self.registry().agreement().entry_format();
-        Record::Node.put(0, &(format, self.0.last_namespace.load(Relaxed)))
+        Record::Node.put(0, &(BATCH_FORMAT, self.0.last_namespace.load(Relaxed)))
     }
 
     fn delete_garbage(&self, garbage: Vec<(Vec<u8>, Layout)>) -> io::Result<()> {
@@ -394,13 +392,12 @@ impl DiskStore for Store {
                 parts.push((Record::Part, child));
             }
         }
-        let entry_format = self.registry().agreement().entry_format();
-        let has_new_format = entry_format > self.0.stored_entry_format.load(Relaxed);
+        let has_new_format = BATCH_FORMAT > self.0.stored_entry_format.load(Relaxed);
         match has_layouts || has_new_format {
             true => self.write_layouts(spans, changes, &parts)?,
             false => self.write(spans, changes)?,
         }
-        self.0.stored_entry_format.fetch_max(entry_format, Relaxed);
+        self.0.stored_entry_format.store(BATCH_FORMAT, Relaxed);
         machines.iter_mut().for_each(|machine| machine.publish());
         Ok(())
     }

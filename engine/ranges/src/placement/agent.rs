@@ -17,7 +17,7 @@ use crate::health::{Check, Checks, LocalDatabase, Repair, RepairRequest, Scrubbe
 use crate::plant::Plant;
 use crate::registry::{Registry, local_warnings};
 use crate::router::{Maintenance, Router};
-use crate::wire::{Query, UPKEEP_FORMAT};
+use crate::wire::Query;
 
 /// The interval between checks for merging and retired ranges.
 const CHECK_INTERVAL_MS: u64 = 250;
@@ -242,15 +242,13 @@ impl Agent {
         let (registry, now_ms) = (Arc::clone(&self.registry), self.now_ms);
         registry.cluster_warnings().advance(now_ms);
         registry.incidents().advance(now_ms, |group| leads(view, group));
-        if registry.agreement().entry_format() >= UPKEEP_FORMAT {
-            for (group, check) in self.checks.due(&registry, view, now_ms) {
-                let work = match check {
-                    Check::Compare if Plant::NoComparison.is_enabled() => Maintenance::Sweep,
-                    Check::Compare => Maintenance::Compare,
-                    Check::Sweep => Maintenance::Sweep,
-                };
-                self.router.maintain(group, work, Duty::Check(group, check));
-            }
+        for (group, check) in self.checks.due(&registry, view, now_ms) {
+            let work = match check {
+                Check::Compare if Plant::NoComparison.is_enabled() => Maintenance::Sweep,
+                Check::Compare => Maintenance::Compare,
+                Check::Sweep => Maintenance::Sweep,
+            };
+            self.router.maintain(group, work, Duty::Check(group, check));
         }
         for (request, address, op) in self.repair.poll(&registry, view, now_ms) {
             self.request(Sender::Repair(request), address, op);

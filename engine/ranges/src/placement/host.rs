@@ -1,6 +1,6 @@
 //! Describes a node's ranges and the home group's requests to the autopilot.
 
-use autopilot::host::{Cluster, Host, ReportFormat};
+use autopilot::host::{Cluster, Host};
 use autopilot::message::{GroupUsage, Usage};
 use autopilot::register::{Exchange, HeartbeatReply, Register};
 use engine::{AdminStep, GroupId, NodeId, NodeView, Op};
@@ -48,12 +48,7 @@ impl Host<RangeResharder> for LocalNode<'_> {
         // The record has not issued the numbers of restored ranges.
         let groups = self.view.groups();
         let highest = groups.iter().map(|it| it.id.number()).fold(FIRST_RANGE.number(), u64::max);
-        Cluster {
-            home: Some(HOME),
-            initial_groups: highest as usize,
-            replicas: self.replicas,
-            required_version: 0,
-        }
+        Cluster { home: Some(HOME), initial_groups: highest as usize, replicas: self.replicas }
     }
 
     fn usage(&self) -> Usage<Span> {
@@ -80,10 +75,6 @@ impl Host<RangeResharder> for LocalNode<'_> {
             memory_limit: 0,
             groups: led.map(|(group, usage)| (group.number(), usage)).collect(),
         }
-    }
-
-    fn report_format(&self) -> ReportFormat {
-        ReportFormat::Compact
     }
 
     /// Even a replica of the home group must ask: it applies no entry that its state already has.

@@ -66,7 +66,7 @@ fn start_job(link: &Link, key: Bytes, holder: Holder, challenge_ms: u64) -> Seen
 }
 
 async fn release_if_committed(link: &Link, key: Bytes, holder: Holder) -> Result<(), Failure> {
-    if !link.has_claims() || Plant::CommittedLocksStay.is_enabled() {
+    if Plant::CommittedLocksStay.is_enabled() {
         return Ok(());
     }
     let question = Request::Resolve { key: holder.commit_key, attempt: holder.attempt };

@@ -158,12 +158,11 @@ impl Batcher {
         let receipt = header.as_ref().map(|header| (header.anchor.clone(), header.slot));
         let mut bytes = match header {
             Some(header) => {
-                let format = shared.registry.agreement().entry_format();
                 let entry = match shared.time_ms.filter(|_| shared.uses_time) {
                     Some(time_ms) => Entry::TimedBatch(header, time_ms),
                     None => Entry::Batch(header),
                 };
-                Class { format, ..class }.frame(&entry)
+                Class { format: wire::BATCH_FORMAT, ..class }.frame(&entry)
             }
             None => {
                 let has_ticked = shared.uses_time && calls.iter().any(|(_, call)| call.has_ticked);

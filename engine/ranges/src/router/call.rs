@@ -22,7 +22,6 @@ pub(super) const NO_TIME: &str = "no majority of the nodes agrees on the time; c
 impl Link {
     /// Has all later batches carry a time.
     pub(super) async fn use_time(&self) -> Result<(), Failure> {
-        self.require_upkeep_format("a service with time, timers or messages").await?;
         self.shared().uses_time = true;
         while self.shared().time_ms.is_none() {
             self.sleep(RETRY_MS, NO_TIME).await?;

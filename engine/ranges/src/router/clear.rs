@@ -9,7 +9,6 @@ use crate::error::{Error, Failure};
 use crate::wire::{Class, Request, Response, Step, StepKind};
 
 pub(super) async fn run(link: &Link, range: KeyRange) -> Result<(), Error<Bytes>> {
-    link.require_upkeep_format("deleting a span of keys").await?;
     let (mut rest, mut is_at_lock, mut has_begun) =
         (range.starting_at(range.start().clone()), false, false);
     while let Some(keys) = rest {

@@ -15,7 +15,6 @@ const ITEMS_MAX: usize = 1000;
 const BYTES_MAX: usize = 1 << 20;
 
 pub(super) async fn list(link: &Link, keys: KeyRange) -> Result<Vec<FailedItem>, Failure> {
-    link.require_upkeep_format("`failed_commands`").await?;
     let (mut found, mut rest) = (Vec::<FailedItem>::new(), keys.starting_at(keys.start().clone()));
     let has_room = |found: &[FailedItem]| {
         let bytes: usize = found.iter().map(|(_, _, failed)| failed.command.len()).sum();
@@ -34,6 +33,5 @@ pub(super) async fn list(link: &Link, keys: KeyRange) -> Result<Vec<FailedItem>,
 }
 
 pub(super) async fn discard(link: &Link, key: Bytes, name: Bytes) -> Result<(), Failure> {
-    link.require_upkeep_format("`discard`").await?;
     link.call(Route::INTERNAL, Request::Discard { key, name }).await.map(drop)
 }

@@ -24,9 +24,7 @@ use crate::counters::Counters;
 use crate::error::Failure;
 use crate::range_table::RangeTable;
 use crate::registry::Registry;
-use crate::wire::{
-    self, Attempt, Class, Query, Received, Request, Response, SINGLE_OVERHEAD_BYTES,
-};
+use crate::wire::{Attempt, Class, Query, Received, Request, Response, SINGLE_OVERHEAD_BYTES};
 
 /// The pause after a range has refused a request.
 pub(super) const RETRY_MS: u64 = 10;
@@ -277,11 +275,6 @@ impl Link {
         self.shared().commit_ms_times_4 / 4
     }
 
-    /// Returns whether all nodes are known to serve the requests of format 3.
-    pub(super) fn has_claims(&self) -> bool {
-        self.shared().registry.agreement().entry_format() >= wire::UPKEEP_FORMAT
-    }
-
     /// Starts a job for which nobody waits.
     pub(super) fn spawn(&self, timeout_ms: u64, job: impl Future<Output = ()> + 'static) {
         let deadline_ms = self.now_ms().saturating_add(timeout_ms);
@@ -344,28 +337,6 @@ impl Link {
     pub(super) async fn sleep(&self, ms: u64, cause: &str) -> Result<(), Failure> {
         if ms > 0 && matches!(self.suspend(Wait::Sleep(ms)).await, Event::TimedOut) {
             return Err(Failure::Unavailable(cause.to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Waits until the node knows in which format to write. It remembers the newest one.
-    pub(super) async fn await_format(&self) -> Result<(), Failure> {
-        while self.shared().registry.agreement().awaits_format() {
-            self.sleep(RETRY_MS, "this node has not reached the others since its start").await?;
-        }
-        Ok(())
-    }
-
-    /// Waits until this node knows that all nodes have format 3, which `call` needs. No report
-    /// shows that a node lacks it, so the failure is a timeout.
-    pub(super) async fn require_upkeep_format(&self, call: &str) -> Result<(), Failure> {
-        self.await_format().await?;
-        while !self.has_claims() {
-            let cause = format!(
-                "{call} waits until this node has joined, and all nodes have reported release \
-                 0.1.4 or later; start the missing nodes"
-            );
-            self.sleep(RETRY_MS, &cause).await?;
         }
         Ok(())
     }

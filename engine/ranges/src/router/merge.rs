@@ -14,7 +14,6 @@ use crate::error::Failure;
 use crate::plant::Plant;
 use crate::wire::{
     self, Class, Entry, MergePage, MergeState, Query, Release, ReleaseCause, TrailingTime,
-    UPKEEP_FORMAT,
 };
 
 /// The pauses before each attempt to have a page confirmed. Followers apply an entry after their
@@ -61,25 +60,21 @@ pub(super) async fn run(
 /// Asks the source where its next page ends, and logs that with the release.
 async fn release_page(link: &Link, source: GroupId, release: Release) -> Result<Outcome, Failure> {
     let query = Query::PageEnd(release.page_bytes).encode();
-    let answer = match link.request(source, Op::Read(query)).await? {
-        Ok(reply) => wire::decode::<(u8, Option<Bytes>)>(&reply),
+    let reply = match link.request(source, Op::Read(query)).await? {
+        Ok(reply) => reply,
         failed => return Ok(failed),
     };
-    let entry = match answer.filter(|(format, _)| *format >= UPKEEP_FORMAT) {
-        Some((format, end)) => {
-            // A node that has just started may not know the format yet.
-            link.shared().registry.agreement().raise_entry_format(format);
-            Entry::ReleaseBefore(release, end)
-        }
-        None => Entry::Release(release),
-    };
+    let (_format, end): (u8, _) = wire::decode(&reply).ok_or_else(Failure::unexpected_reply)?;
+    let entry = Entry::ReleaseBefore(release, end);
     link.request(source, Op::Write(entry.encode())).await
 }
 
 /// Succeeds if a majority of the voters of `source` has retired, so that it can be destroyed.
 pub(super) async fn confirm_retirement(link: &Link, source: GroupId) -> Result<(), Failure> {
     let retired = Bytes::from(wire::encode(&MergeState::Retired));
-    if !can_confirm(link) || ask(link, source, &retired).await?.majority() == Some(&retired) {
+    if Plant::MergeNotConfirmed.is_enabled()
+        || ask(link, source, &retired).await?.majority() == Some(&retired)
+    {
         return Ok(());
     }
     Err(Failure::Unavailable("no majority of the range has retired".to_owned()))
@@ -92,7 +87,7 @@ async fn confirm_page(
     source: GroupId,
     page: MergePage,
 ) -> Result<Option<MergePage>, Failure> {
-    if !can_confirm(link) {
+    if Plant::MergeNotConfirmed.is_enabled() {
         return Ok(Some(page));
     }
     let state_of = |page: &MergePage| Bytes::from(wire::encode(&MergeState::of_page(page)));
@@ -145,12 +140,6 @@ async fn save_others(
         }
     }
     Ok(true)
-}
-
-/// Nodes of release 0.1.3 cannot answer.
-fn can_confirm(link: &Link) -> bool {
-    link.shared().registry.agreement().entry_format() >= UPKEEP_FORMAT
-        && !Plant::MergeNotConfirmed.is_enabled()
 }
 
 async fn ask(link: &Link, group: GroupId, expected: &Bytes) -> Result<Answers, Failure> {

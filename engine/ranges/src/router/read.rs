@@ -115,7 +115,6 @@ async fn call_for_closure(
     route: Route,
     request: impl Fn() -> Request,
 ) -> Result<Response, Failure> {
-    link.require_upkeep_format("`transact`").await?;
     for _ in (0..LOCK_WAITS_MAX).filter(|_| !session.holds_locks()) {
         match link.call(route, request()).await? {
             Response::Locked { .. } => {}

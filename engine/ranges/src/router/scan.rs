@@ -5,7 +5,6 @@
 use bytes::Bytes;
 
 use super::link::Link;
-use super::read::Source;
 use super::transaction::Transaction;
 use super::{EncodedPage, Output, Scan};
 use crate::bounds::KeyRange;
@@ -27,9 +26,6 @@ enum Part {
 }
 
 pub(super) async fn run(link: &Link, scan: Scan) -> Result<Output, Error<Bytes>> {
-    if scan.is_streamed && matches!(scan.source, Source::Current) {
-        link.require_upkeep_format("`scan_all`").await?;
-    }
     let (range, order) = (&scan.range, scan.order);
     let rest = range.starting_at(range.start().clone());
     let (mut page, mut bytes, mut locked) =

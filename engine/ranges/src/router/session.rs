@@ -83,9 +83,6 @@ pub(crate) enum Goal {
 
 pub(super) async fn run(link: Link, Submission { session, claims, class, goal }: Submission) {
     let began_ms = session.note_time(link.now_ms());
-    if let Err(failure) = link.require_upkeep_format("`transact`").await {
-        return link.complete(Completion::empty(Err(failure)));
-    }
     let (commit_key, held) = {
         let state = &mut *lock(&session.0);
         (state.commit_key.take(), state.held.take())

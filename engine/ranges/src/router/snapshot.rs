@@ -63,7 +63,6 @@ pub(super) struct Latest {
 
 /// Callers that wait together share a snapshot.
 pub(super) async fn take(link: &Link, life_ms: u64) -> Result<Arc<Cut>, Failure> {
-    link.require_upkeep_format("`snapshot`").await?;
     let caller = link.shared().new_attempt();
     let take = async {
         link.await_turn(None, caller).await.map_err(|_| Failure::Unavailable(BUSY.to_owned()))?;

@@ -72,8 +72,8 @@ impl Waiter {
         if self.is_overdue(&holder) {
             return self.challenge(holder).await;
         }
-        if pause_ms + size_ms == 0 || !self.link.has_claims() {
-            return self.link.sleep(pause_ms + size_ms, LOCKED).await;
+        if pause_ms + size_ms == 0 {
+            return Ok(());
         }
         let until_ms = self.link.shared().now_ms + RENEWAL_MS;
         while self.is_still_held(&holder, pause_ms).await? && self.link.shared().now_ms < until_ms {
@@ -170,10 +170,7 @@ pub(super) async fn release_unless_alive(
     let (attempt, commit_key, mut has_committed) =
         (holder.attempt, holder.commit_key.clone(), false);
     if !Plant::StaleLockDropped.is_enabled() {
-        let request = match link.has_claims() {
-            true => Request::Challenge { key: commit_key, attempt, seen_ms },
-            false => Request::Resolve { key: commit_key, attempt },
-        };
+        let request = Request::Challenge { key: commit_key, attempt, seen_ms };
         match link.call_until(Route::INTERNAL, request, is_outage).await? {
             Some(Response::Alive(at_ms)) => return Ok(Some(at_ms)),
             Some(response) => has_committed = resolution(response)?,

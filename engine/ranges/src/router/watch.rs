@@ -84,7 +84,6 @@ pub(crate) fn digest_of(result: Result<&Bytes, &Error<Bytes>>) -> Option<u128> {
 async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
     let Waiting { step, class, timeout_ms, .. } = waiting;
     link.set_timeout(*timeout_ms);
-    link.require_upkeep_format("`watch`").await?;
     let request = || Request::Watch { key: step.key.clone(), query: Some(step.input.clone()) };
     let (listener, mut seen) = (Listener::new(link, &step.key), None);
     loop {
@@ -161,7 +160,6 @@ async fn write_when_ready(
     let begin_step =
         || link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(*timeout_ms));
     begin_step();
-    link.require_upkeep_format("`write_when_ready`").await?;
     if caller.strong_count() == 0 {
         return Err(Failure::Unavailable("its caller has left".to_owned()).into());
     }

@@ -115,8 +115,7 @@ impl<'a> Rows<'a> {
     /// Deletes the rows in a range of names. `rows.clear(..)` deletes the key.
     ///
     /// It is atomic with the rest of the request, and neither its time nor its limits depend on the
-    /// number of rows. Release 0.1.3 cannot apply it, so during an upgrade from that, call it only
-    /// in commands of a new [`Service::VERSION`](crate::Service::VERSION).
+    /// number of rows.
     pub fn clear(&mut self, names: impl Into<KeyRange>) {
         let (start, end) = self.span_of(&names.into());
         self.count_written(start.len() + end.len());

@@ -42,8 +42,8 @@ pub(crate) const RESET_FORMAT: u8 = 2;
 /// Entries of this format may compare replicas, sweep receipts, delete spans of keys and have
 /// claims. A node that applies them also answers the queries of merges and comparisons.
 pub(crate) const UPKEEP_FORMAT: u8 = 3;
-/// The newest format on which the nodes agree, and in which they write their batches.
-pub(crate) const NEWEST_ENTRY_FORMAT: u8 = UPKEEP_FORMAT;
+/// The format in which batches are written. Logs may have earlier ones.
+pub(crate) const BATCH_FORMAT: u8 = UPKEEP_FORMAT;
 /// Only [`Entry::ResetTime`] has this format. A replica that lacks it stops at that entry, instead
 /// of ignoring it.
 const TIME_RESET_FORMAT: u8 = 4;

@@ -150,6 +150,11 @@ pub(crate) enum Request {
 }
 
 impl Request {
+    /// Returns a request without effect, to which the range of `key` replies if it is up.
+    pub(crate) fn ping(key: Bytes) -> Self {
+        Self::Scan { range: KeyRange::new(key.clone(), Some(key)), query: Bytes::new(), limit: 0 }
+    }
+
     pub(crate) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Run(run) => run.steps.first().map(|step| &step.key),
@@ -185,9 +190,9 @@ impl Request {
     }
 }
 
-/// The form of a [`Part`] that every release applies. All its claims are exclusive, and the commit
-/// key is the transaction's last. The range commits the steps if they are the last ones and all its
-/// own. Otherwise it locks as many keys as it can.
+/// The short form of a [`Part`], for one key or for unlogged queries. Logs of format 1 and 2 also
+/// have it for several keys: the range commits the steps if they are the transaction's last ones
+/// and all its own, and otherwise locks as many keys as it can.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) attempt: Attempt,

@@ -156,10 +156,7 @@ fn a_node_that_has_not_joined_is_unavailable_and_then_serves() {
             client.failed_commands(..).wait().map(drop),
         ]
     };
-    // This outlasts the node's first attempt to learn the format.
-    let first = cluster.client(2).with_timeout(Duration::from_secs(10)).delete_keys(..).wait();
-    let later = calls(&cluster.client(2).with_timeout(Duration::from_millis(50)));
-    for result in [first].into_iter().chain(later) {
+    for result in calls(&cluster.client(2).with_timeout(Duration::from_millis(50))) {
         assert!(matches!(result, Err(Error::Failed(Failure::Unavailable(_)))), "{result:?}");
     }
     let address = cluster.address(2).unwrap();

@@ -20,12 +20,6 @@ pub(crate) fn assert_too_deep(result: Result<Reply, Error<()>>, subject: &str) {
 fn deep_commands_rows_and_replies_are_refused_and_change_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = TestCluster::new(dir.path(), 3, Trees).unwrap();
-    for node in 1..=3 {
-        // On a busy machine, a node may stop waiting for the reports of the others.
-        wait_for("entry format 2", || {
-            cluster.client(node).write("b", Command::Grow(200)).wait().is_err()
-        });
-    }
     let client = cluster.client(1);
     // The caller drops its command, which takes stack too.
     let send = move || client.write("a", Command::Store(Tree::of_height(10_000))).wait();

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use engine::{GroupId, NodeId, Op};
-use flaredb::kv::COMMAND_VERSION;
 use flaredb::kv::handoff::{Control, Ownership};
 use flaredb::slots::{SLOTS, SlotRange, SlotSet};
 
@@ -208,7 +207,7 @@ impl Cluster {
         });
         if self.reshard.operator.awaits_reply || !self.rng.one_in(5) {
             // Version 9 has one handoff per partition.
-            let entry = control.encode_for(if node == 0 { 9 } else { COMMAND_VERSION });
+            let entry = control.encode();
             self.forward_from(node, group, Op::Write(entry), Caller::Operator);
         } else {
             self.send_admin_command(node, command);

@@ -6,7 +6,6 @@ mod autopilot;
 mod bandwidth;
 mod cli;
 mod combinations;
-mod compat;
 mod cores;
 mod leases;
 mod plants;

@@ -112,7 +112,7 @@ impl Scheduler {
         control.signal.start(tasks.vacant_key());
         let waker = Waker::from(Arc::clone(&control.signal));
         tasks.insert(Some(Task { future, waker, control }));
-        self.metrics.tasks().tasks_active.set(tasks.len() as u64);
+        self.metrics.tasks_active.set(tasks.len() as u64);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -193,7 +193,7 @@ impl Scheduler {
         let Task { future, control, .. } = task;
         let dropped = self.catch(|| drop(future));
         self.tasks.borrow_mut().remove(slot);
-        self.metrics.tasks().tasks_active.set(self.tasks.borrow().len() as u64);
+        self.metrics.tasks_active.set(self.tasks.borrow().len() as u64);
         control.ended.send(dropped.and(result));
     }
 
@@ -208,7 +208,7 @@ impl Scheduler {
     fn catch<R>(&self, code: impl FnOnce() -> R) -> Result<R, TaskError> {
         catch_unwind(AssertUnwindSafe(code)).map_err(|panic| {
             let panic = panic_message(&*panic);
-            self.metrics.tasks().task_panics.add(1);
+            self.metrics.task_panics.add(1);
             tracing::error!(panic, "task or callback panicked; the shard continues");
             TaskError::Panicked(panic.to_owned())
         })

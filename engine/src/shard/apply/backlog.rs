@@ -203,7 +203,7 @@ impl<S: Storage> Shard<S> {
     /// Works on the backlog for one slice. A [`Shard::turn`] must follow.
     pub(crate) fn run_backlog(&mut self, io: &mut impl Effects) {
         let begun = io.clock();
-        self.ctx.metrics.stalls().backlog_slices.add(1);
+        self.ctx.metrics.backlog_slices.add(1);
         self.budget.read_reply_bytes = 0;
         self.budget.slice = self.ctx.limits.slice.start();
         while !self.budget.slice.is_spent() {

@@ -25,7 +25,6 @@ use raft_core::{
     ConfState, Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
     Storage, Tick,
 };
-use wal::alias::forward;
 
 use super::config::{core_config, limits};
 use super::disk::StartedRead;
@@ -52,11 +51,6 @@ pub use super::membership::control::ControlMessage;
 pub use super::membership::layout::{Layout, LayoutError, ShardFiles, StoredLog, change_shards};
 pub use super::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 pub use crate::api::cut::follower_read;
-
-// Names of earlier releases.
-#[doc(hidden)]
-#[cfg_attr(doc, deprecated)]
-pub use self::{ControlMessage as Note, ShardIo as Surroundings, SnapshotEvent as SnapshotNews};
 
 /// The I/O that a [`BareShard`] requests from its driver.
 pub trait ShardIo {
@@ -110,19 +104,7 @@ pub trait ShardIo {
     /// Sends a control message, to be passed to [`BareShard::noted`] on the same shard of node
     /// `to`, or with unequal shard counts to those that [`ControlMessage::is_for`] selects. It may
     /// be lost.
-    ///
-    /// # Panics
-    /// The default panics: every implementation must provide this method.
-    fn send_control(&mut self, to: NodeId, message: &ControlMessage) {
-        self.note(to, message);
-    }
-
-    #[doc(hidden)]
-    #[cfg_attr(doc, deprecated)]
-    fn note(&mut self, to: NodeId, message: &ControlMessage) {
-        let sent = forward(self, || self.send_control(to, message));
-        assert!(sent.is_some(), "ShardIo::send_control is not implemented");
-    }
+    fn send_control(&mut self, to: NodeId, message: &ControlMessage);
 }
 
 /// How [`BareShard::submit`] treats a request. The default equals [`BareShard::request`].

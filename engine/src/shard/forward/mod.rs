@@ -356,7 +356,7 @@ impl<S: Storage> Shard<S> {
                     if unread > UNREAD_BYTES_MAX {
                         return Err(ForwardingError::UnreadReplies);
                     }
-                    self.ctx.metrics.messaging().forwarded_served.add(1);
+                    self.ctx.metrics.forwarded_served.add(1);
                     let access = match (Access::of(&op), confirmed) {
                         _ if reads_cut_data(group, &op) => Access::CutData,
                         (Access::Read, Some(it)) if it == (self.ctx.resolve(group), id) => {

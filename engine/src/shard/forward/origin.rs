@@ -432,7 +432,7 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let is_retry = std::mem::replace(&mut request.attempted, true);
-            self.ctx.metrics.messaging().forwarding_retries.add(is_retry.into());
+            self.ctx.metrics.forwarding_retries.add(is_retry.into());
             self.forwarding.origin.last_id += 1;
             let (id, op) = (self.forwarding.origin.last_id, request.op.clone());
             let follows = request.reply_to.follows_writes();
@@ -450,7 +450,7 @@ impl<S: Storage> Shard<S> {
             if let Some(link) = self.forwarding.link_to(node, group) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }
                     .encode(&mut link.output);
-                self.ctx.metrics.messaging().forwarded_sent.add(1);
+                self.ctx.metrics.forwarded_sent.add(1);
             } else {
                 assert_eq!(node, self.ctx.node, "a round ends with its peer connection");
                 let to = ReplyTo::Forwarded(Forwarded {

@@ -30,7 +30,7 @@ impl<S: Storage> Shard<S> {
         self.leadership.balance_request_rates(&mut self.ctx, &self.monitor, now);
         let reports = self.monitor.check(now, is_lagging, self.leadership.request_rate(), segments);
         self.ctx.view.note_conditions(self.ctx.index, self.monitor.conditions(self.ctx.node));
-        self.ctx.metrics.stalls().impaired.set(self.monitor.impairment().is_some().into());
+        self.ctx.metrics.impaired.set(self.monitor.impairment().is_some().into());
         self.leases.update_obstacle(&self.ctx, &self.monitor);
         reports
     }

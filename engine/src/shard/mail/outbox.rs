@@ -202,7 +202,7 @@ impl Mail {
             (Some(_), None) => (progress.ack_due, progress.failures) = (None, 0),
             _ => {
                 progress.failures = progress.failures.saturating_add(1);
-                ctx.metrics.messaging().mail_failures.add(1);
+                ctx.metrics.mail_failures.add(1);
             }
         }
         if progress.failures == BACKOFF_DOUBLINGS {
@@ -234,7 +234,7 @@ fn led_mailbox(ctx: &Context<impl Storage>, group: GroupId) -> Option<&Mailbox> 
 }
 
 fn count_packet(ctx: &Context<impl Storage>, packet: MailPacket) -> MailPacket {
-    ctx.metrics.messaging().mail_packets_sent.add(1);
-    ctx.metrics.messaging().mail_bytes_sent.add(packet.command.len() as u64);
+    ctx.metrics.mail_packets_sent.add(1);
+    ctx.metrics.mail_bytes_sent.add(packet.command.len() as u64);
     packet
 }

@@ -51,11 +51,11 @@ impl<S: Storage> Shard<S> {
     #[inline(never)]
     fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (to, message) in ready.nodes.drain(..) {
-            self.ctx.metrics.coalesced_heartbeats_sent().add(1);
+            self.ctx.metrics.coalesced_heartbeats_sent.add(1);
             io.send_to_node(to, message);
         }
         for (to, message) in ready.peer_shards.drain(..) {
-            self.ctx.metrics.coalesced_heartbeats_sent().add(1);
+            self.ctx.metrics.coalesced_heartbeats_sent.add(1);
             io.send_to_shard(to, message);
         }
         if self.ctx.is_on_disk {

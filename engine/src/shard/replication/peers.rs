@@ -110,7 +110,7 @@ impl<S: Storage> Shard<S> {
         let Message::AppendEntries(append) = message else { return true };
         if !append.entries.is_empty() && self.must_defer(group, &append.entries) {
             // The leader resends the entries after this node's next reply.
-            self.ctx.metrics.appends_dropped().add(1);
+            self.ctx.metrics.appends_dropped.add(1);
             return false;
         }
         true
@@ -118,7 +118,7 @@ impl<S: Storage> Shard<S> {
 
     /// Processes a coalesced heartbeat or its reply.
     pub(crate) fn step_node(&mut self, from: PeerShard, message: NodeMessage) {
-        self.ctx.metrics.coalesced_heartbeats_received().add(1);
+        self.ctx.metrics.coalesced_heartbeats_received.add(1);
         self.ctx.raft.step_peer_shard(from, message);
     }
 

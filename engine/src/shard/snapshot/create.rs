@@ -1,7 +1,6 @@
 //! Reads snapshots from the state machine in chunks.
 
 use raft_core::{GroupId, Index, PeerState, RaftCore, SnapshotMeta, Storage};
-use wal::alias::require_chunk;
 
 use super::Snapshots;
 use super::jobs::SnapshotJob;
@@ -50,8 +49,7 @@ impl Snapshots {
         let is_adopting = adoptions.is_adopting(group);
         let replica = ctx.replicas.get_mut(group).filter(|it| !it.stopped || is_adopting);
         let more = replica.and_then(|replica| {
-            let fill = |chunk: &mut _| replica.machine.snapshot_chunk(CHUNK_BYTES, chunk);
-            ctx.panics.query(group, || require_chunk(&mut chunk, fill))
+            ctx.panics.query(group, || replica.machine.snapshot_chunk(CHUNK_BYTES, &mut chunk))
         });
         let Some(more) = more else {
             self.abort(group, io);

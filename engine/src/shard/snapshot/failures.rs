@@ -45,7 +45,7 @@ impl Snapshots {
     pub(in crate::shard) fn note_failure(&mut self, ctx: &Context<impl Storage>, group: GroupId) {
         let doublings = self.failures.groups.get(&group).map_or(0, |it| it.doublings);
         self.keep_failure(ctx, group, doublings);
-        ctx.metrics.snapshots().snapshot_failures.add(1);
+        ctx.metrics.snapshot_failures.add(1);
         ctx.view.events().publish_to_streams(NodeEvent::SnapshotFailed { group });
     }
 
@@ -55,13 +55,13 @@ impl Snapshots {
         let Failures { groups, next_check } = &mut self.failures;
         groups.insert(group, Failure { due, doublings });
         *next_check = earliest([*next_check, Some(due)]);
-        ctx.metrics.snapshots().snapshots_failing.set(groups.len() as u64);
+        ctx.metrics.snapshots_failing.set(groups.len() as u64);
     }
 
     pub(super) fn clear_failure(&mut self, ctx: &Context<impl Storage>, group: GroupId) {
         let groups = &mut self.failures.groups;
         groups.remove(&group);
-        ctx.metrics.snapshots().snapshots_failing.set(groups.len() as u64);
+        ctx.metrics.snapshots_failing.set(groups.len() as u64);
     }
 
     /// The groups whose latest snapshot has failed.

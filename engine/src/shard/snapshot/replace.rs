@@ -66,7 +66,7 @@ impl Snapshots {
     ) -> Index {
         if self.is_corrupt(group, older) {
             tracing::info!(%group, index = %newest, "corrupt snapshot replaced");
-            ctx.metrics.scrub().snapshots_replaced.add(1);
+            ctx.metrics.snapshots_replaced.add(1);
             if older < newest {
                 io.snapshot(SnapshotJob::Reject { group, index: older });
             }

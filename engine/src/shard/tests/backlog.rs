@@ -88,7 +88,7 @@ fn a_follower_refuses_entries_while_too_many_wait_to_be_applied() {
             most = most.max(follower.cached_log_bytes());
         }
     }
-    assert!(cluster.members[1].shard.ctx.metrics.appends_dropped().read() > 0);
+    assert!(cluster.members[1].shard.ctx.metrics.appends_dropped.read() > 0);
     assert!(most < 12_000, "{most} bytes in memory");
     for _ in 0..2000 {
         cluster.now += 1;

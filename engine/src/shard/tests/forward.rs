@@ -176,7 +176,7 @@ fn a_new_leader_ends_the_pause_between_retries() {
 fn requests_and_retries_are_counted() {
     let mut cluster = connected();
     let counts = |cluster: &Cluster, member: usize| {
-        let metrics = cluster.members[member].shard.ctx.metrics.messaging();
+        let metrics = &cluster.members[member].shard.ctx.metrics;
         [&metrics.forwarded_sent, &metrics.forwarded_served, &metrics.forwarding_retries]
             .map(|counter| counter.read())
     };
@@ -259,7 +259,7 @@ fn a_slow_read_is_not_repeated_while_its_receiver_leads() {
     receive(&mut cluster, REPLY, 1);
     cluster.pass(1);
     assert_eq!(cluster.outcome(2, 1), Some(&Ok("".into())));
-    assert_eq!(cluster.members[2].shard.ctx.metrics.messaging().forwarded_sent.read(), 1);
+    assert_eq!(cluster.members[2].shard.ctx.metrics.forwarded_sent.read(), 1);
 }
 
 #[test]

@@ -120,9 +120,9 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
     let mut cluster = Cluster::led();
     let entries = |cluster: &mut Cluster| {
         let Member { shard, world, .. } = &mut cluster.members[1];
-        let before = shard.ctx.metrics.appends_dropped().read();
+        let before = shard.ctx.metrics.appends_dropped.read();
         shard.turn(world);
-        shard.ctx.metrics.appends_dropped().read() - before
+        shard.ctx.metrics.appends_dropped.read() - before
     };
     for ticket in 1..=6 {
         write_large(&mut cluster, 0, ticket);
@@ -142,7 +142,7 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
         assert!(matches!(cluster.outcome(0, ticket), Some(Ok(_))), "a majority has it");
     }
     let follower = &cluster.members[1].shard;
-    assert!(follower.ctx.metrics.appends_dropped().read() > 0, "everything was taken");
+    assert!(follower.ctx.metrics.appends_dropped.read() > 0, "everything was taken");
     assert!(
         follower.persistence.bytes() < 2 * follower.ctx.limits.wal_pending_bytes_max + 2 * LARGE
     );

@@ -354,7 +354,7 @@ impl Connection {
         self.reads_ahead = false;
         match self.demand.add(weight, backlog) {
             Traffic::Interactive if is_active || self.has_delegated => {
-                shared.metrics.last_interactive_micros().set(io.unix_micros);
+                shared.metrics.last_interactive_micros.set(io.unix_micros);
             }
             Traffic::Bulk { owed }
                 if throttle::has_interactive_clients(io.view, io.unix_micros) =>
@@ -382,7 +382,7 @@ impl Connection {
     /// Slows a bulk client down, and reads ahead to measure its backlog.
     #[cold]
     fn throttle(&mut self, owed: u64, unread: usize, now: Instant, shared: &mut Shared) {
-        let rate = shared.limits.throttle_bytes_per_second();
+        let rate = shared.limits.throttle_bytes_per_second;
         if rate == 0 {
             return;
         }

@@ -77,8 +77,8 @@ impl Shared {
         Self {
             shard,
             reserved_in_flight: 0,
-            reservations: Reservations::new(limits.client_input_bytes() / 2),
-            soft_output_bytes: soft_output_limit(limits.client_output_bytes()),
+            reservations: Reservations::new(limits.client_input_bytes / 2),
+            soft_output_bytes: soft_output_limit(limits.client_output_bytes),
             limits,
             metrics,
             outstanding: 0,
@@ -118,8 +118,8 @@ impl Shared {
 
     /// Whether the shard has capacity for more client requests.
     pub(super) fn has_room(&self) -> bool {
-        self.outstanding < self.limits.client_requests()
-            && self.unreserved_bytes() < self.limits.client_bytes()
+        self.outstanding < self.limits.client_requests
+            && self.unreserved_bytes() < self.limits.client_bytes
     }
 
     /// Returns the requests and bytes that a connection may submit. It gets no capacity while
@@ -132,25 +132,25 @@ impl Shared {
         let (requests, bytes) = if behind {
             (0, 0)
         } else {
-            let requests = limits.client_requests().saturating_sub(self.outstanding);
-            (requests, limits.client_bytes().saturating_sub(self.unreserved_bytes()))
+            let requests = limits.client_requests.saturating_sub(self.outstanding);
+            (requests, limits.client_bytes.saturating_sub(self.unreserved_bytes()))
         };
         let fits =
-            input_bytes <= SMALL_INPUT_BYTES || self.unreserved_bytes() < 2 * limits.client_bytes();
+            input_bytes <= SMALL_INPUT_BYTES || self.unreserved_bytes() < 2 * limits.client_bytes;
         let least = usize::from(in_flight == 0 && fits);
         (requests.max(least), bytes.max(least))
     }
 
     /// Whether to read ahead on a connection with `unread` unconsumed bytes.
     pub(super) fn may_read_ahead(&self, unread: usize) -> bool {
-        unread < AHEAD_BYTES_MAX && self.unread < self.limits.client_input_bytes() / 4
+        unread < AHEAD_BYTES_MAX && self.unread < self.limits.client_input_bytes / 4
     }
 
     /// Counts and logs the throttling of a client.
     pub(super) fn note_throttled(&mut self, peer: SocketAddr, now: Instant) {
         const MESSAGE: &str = "throttling a client with a large command backlog to protect \
                                other clients; see limits.throttle_bytes_per_second";
-        self.metrics.throttle_pauses().add(1);
+        self.metrics.throttle_pauses.add(1);
         if self.log_limiter.allow(peer.ip(), MESSAGE, now) {
             tracing::warn!(%peer, "{MESSAGE}");
         }

@@ -44,7 +44,7 @@ pub(super) fn weight_of_bytes(bytes_in: usize, bytes_out: usize) -> u64 {
 
 /// Whether any shard had a recent interactive request. Requests cross shards, so all count.
 pub(super) fn has_interactive_clients(view: &NodeView, unix_micros: u64) -> bool {
-    let mut asked = view.shards().iter().map(|shard| shard.last_interactive_micros().read());
+    let mut asked = view.shards().iter().map(|shard| shard.last_interactive_micros.read());
     asked.any(|at| at.abs_diff(unix_micros) < EXPECTED_MICROS)
 }
 

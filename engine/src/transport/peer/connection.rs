@@ -99,7 +99,7 @@ impl PeerConnection {
         let peer = PeerShard::new(node.id, own.shard, own.shards);
         let reverse = (own.shard == 0).then(|| now + REVERSE_DIAL_WAIT);
         let state = State::Down { again: if own.node < node.id { Some(now) } else { reverse } };
-        let metrics = metrics.peers().of(node.id);
+        let metrics = metrics.peers.of(node.id);
         Self { state, ..Self::idle(own.node, peer, own.shard, node.peer_addr, outbox, metrics) }
     }
 
@@ -215,7 +215,7 @@ impl PeerConnection {
         let path = if self.is_relayed { " through a relay" } else { "" };
         tracing::info!(peer = %self.peer.node(), connection = self.number, "peer connected{path}");
         self.state = State::Up { socket };
-        self.metrics.connects().add(1);
+        self.metrics.connects.add(1);
         self.backoff.reset();
         (self.failed_inquiries, self.pending_dials) = (0, 0);
         self.scheduler.clear();

@@ -401,7 +401,7 @@ impl PeerConnections {
         now: Instant,
     ) {
         if let Some(connection) = self.of_node(peer).next() {
-            connection.metrics.errors().add(1);
+            connection.metrics.errors.add(1);
         }
         if self.log_limiter.allow(peer, &reason.to_string(), now) {
             tracing::warn!(%peer, "peer connection rejected: {reason}");

@@ -50,7 +50,7 @@ const SHARD_BYTES: usize = 4 * QUEUE_BYTES + 24 * 2 * WRITE_BYTES;
 /// bytes that were not refused.
 fn accepted_while_blocked(nodes: u64) -> usize {
     let (cluster, databases) = start_with(nodes, 25, |config| {
-        let limits = Limits { log_fill_bytes: QUEUE_BYTES, ..Limits::default() };
+        let limits = Limits { wal_pending_bytes: QUEUE_BYTES, ..Limits::default() };
         Engine::builder(EngineConfig { limits, ..config })
     });
     (1..=25).for_each(|group| cluster.make_leader(1, GroupId(group)));

@@ -132,7 +132,7 @@ fn counters(nodes: &mut Nodes) -> Result<Counters, BenchError> {
     Ok(Counters {
         cpu_seconds: nodes.servers().map(Server::cpu_seconds).sum(),
         disk_bytes: nodes.servers().map(Server::written_bytes).sum(),
-        wire_bytes: sum(&stats, "lane_bytes_sent"),
+        wire_bytes: sum(&stats, "peer_bytes_sent"),
         messages: sum(&stats, "messages_sent"),
     })
 }

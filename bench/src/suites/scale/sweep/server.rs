@@ -42,7 +42,7 @@ fn run(args: &ScaleArgs, cluster: &Cluster, point: Point) -> Result<Run, BenchEr
 fn counters(cluster: &Cluster) -> Result<Counters, BenchError> {
     let (cpu_seconds, disk_bytes) = (cluster.cpu_seconds(), cluster.written_bytes());
     let pages = (0..NODES).map(|node| cluster.metrics(node)).collect::<Result<String, _>>()?;
-    let wire_bytes = total(&pages, "flaredb_lane_bytes_sent_total")?;
+    let wire_bytes = total(&pages, "flaredb_peer_bytes_sent_total")?;
     let messages = total(&pages, "flaredb_messages_sent_total")?;
     Ok(Counters { cpu_seconds, disk_bytes, wire_bytes, messages })
 }

@@ -100,10 +100,8 @@ impl Proposal {
 pub(crate) struct Cluster {
     /// The other members.
     pub(crate) peers: Vec<NodeId>,
-    /// The peers that are connected and support users.
+    /// The peers that are connected.
     pub(crate) connected: Vec<NodeId>,
-    /// A connected peer does not support users, so there can be none.
-    pub(crate) has_outdated: bool,
     /// Changes whenever a peer connects.
     pub(crate) connections: u64,
     /// This node was started to join a cluster, and holds no replica. It may not be a member.
@@ -332,8 +330,7 @@ impl Replicator {
 
     fn confirm_by_peers(&mut self, cluster: &Cluster) {
         if self.state.phase == Phase::Unknown {
-            let has_witness = self.reports.values().any(|report| report.phase == Phase::NoUsers)
-                || cluster.has_outdated;
+            let has_witness = self.reports.values().any(|report| report.phase == Phase::NoUsers);
             // Joining nodes may be a majority of those that they know.
             if has_witness || !cluster.is_outside && self.has_heard_majority(cluster) {
                 self.set_phase(Phase::NoUsers);

@@ -107,9 +107,7 @@ impl Session {
         let facts = host::Cluster {
             home: None,
             initial_groups: me.groups as usize,
-            // Earlier releases refill no group.
             replicas: cluster.configured_replicas(me.node).unwrap_or(1),
-            required_version: 0,
         };
         let has_group_1 = self.remote.ask(&["AUTOPILOT", "HOME"]).is_ok_and(|home| home == "1");
         let seen = if has_group_1 { BTreeMap::new() } else { cluster.look() };
@@ -121,10 +119,8 @@ impl Session {
         };
         match command {
             AutopilotCommand::On(settings) => {
-                check_versions(cluster)?;
                 if lacks_home {
                     settings.apply(&Policy::default())?;
-                    check_second_home(cluster)?;
                     Resharder::new(cluster, seen, me, self.timeout).create_home()?;
                 }
                 let record = self.update(|record| {
@@ -137,7 +133,6 @@ impl Session {
             AutopilotCommand::Off { now } => self.turn_off(*now)?,
             AutopilotCommand::Status => print_status(cluster, &current(self)?, &facts),
             AutopilotCommand::Plan(settings) => {
-                check_versions(cluster)?;
                 let mut record = current(self)?;
                 let policy = settings.apply(&record.policy)?;
                 (record.enabled, record.holds, record.policy) = (true, 0, policy);
@@ -271,31 +266,6 @@ fn read(remote: &mut Remote) -> Result<(u64, Record), AskError> {
     let reply = serde_json::from_str(&remote.ask(&["AUTOPILOT", "GET"])?);
     let HeartbeatReply { register, .. } = reply.map_err(|error| malformed(error.to_string()))?;
     Ok((register.version, Record::parse(&register.value).map_err(malformed)?))
-}
-
-fn check_versions(cluster: &mut Cluster) -> Result<(), AskError> {
-    for node in cluster.nodes() {
-        if let Err(AskError::Refused(_)) = cluster.ask(node, &["AUTOPILOT", "LOCAL"]) {
-            return Err(AskError::Refused(format!(
-                "node {node} runs an older version that does not support the autopilot; upgrade \
-                 it first"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// An older node would look for the record only in group 1.
-fn check_second_home(cluster: &mut Cluster) -> Result<(), AskError> {
-    for node in cluster.nodes() {
-        if let Err(AskError::Refused(_)) = cluster.ask(node, &["AUTOPILOT", "HOME"]) {
-            return Err(AskError::Refused(format!(
-                "node {node} runs an older version whose autopilot needs group 1, which no longer \
-                 exists; upgrade it first"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Polls every node, as its heartbeat would, and describes the cluster as if it had long been so.

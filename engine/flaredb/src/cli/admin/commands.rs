@@ -18,7 +18,7 @@ use super::reshard::{ReshardError, Resharder};
 use super::status::{self, name};
 use super::{GroupCommand, NodeCommand, SlotsCommand, autopilot};
 use crate::cli::dial::Dialer;
-use crate::kv::{CHECKED_VERSION, COMMAND_VERSION, HANDOFF_VERSION};
+use crate::kv::COMMAND_VERSION;
 
 /// Interval between polls of group leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -320,26 +320,16 @@ impl AdminSession {
     fn add(&mut self, node: NodeId, peer: &Address, client: SocketAddr) -> AdminResult {
         let found = self.cluster.who(client)?;
         let version = self.cluster.command_version(client)?;
-        // Versions without handoffs also need equal core counts.
-        let cores_fit = found.cores == self.me.cores
-            || engine::shard_counts_fit(found.cores as u32, self.me.cores as u32)
-                && version >= HANDOFF_VERSION;
+        let cores_fit = engine::shard_counts_fit(found.cores as u32, self.me.cores as u32);
         if (found.node, &found.cluster) != (node, &self.me.cluster) || !cores_fit {
             let Me { node: found, cluster, cores, .. } = found;
             return Err(AdminError::Other { at: client, found, cluster, cores });
         }
-        // Nodes of earlier versions do not report their group count.
-        let (groups, wanted) = (found.groups, self.me.groups);
-        if groups > 0 && wanted > 0 && groups != wanted {
-            return Err(AdminError::Groups { node, found: groups, wanted });
+        if found.groups != self.me.groups {
+            return Err(AdminError::Groups { node, found: found.groups, wanted: self.me.groups });
         }
-        if version < HANDOFF_VERSION && !self.resharder().slot_table().is_initial() {
-            return Err(ReshardError::OldNode(node).into());
-        }
-        // As a leader, it would log mail that only the newer replicas can apply.
-        let is_member = self.me.node != node && self.known(node.0).is_ok();
-        let is_old = version < COMMAND_VERSION && !is_member;
-        if is_old && !self.cluster.has_member_below(CHECKED_VERSION.max(version + 1), node) {
+        // The handshake would refuse it.
+        if version < COMMAND_VERSION {
             return Err(ReshardError::OlderThanCluster(node).into());
         }
         let addrs = peer.resolve();

@@ -12,7 +12,7 @@ use crate::placement::remedy;
 
 /// Why an admin command failed. Completed steps are kept; repeating the command resumes it.
 #[derive(Debug, thiserror::Error)]
-pub enum AdminError {
+pub(crate) enum AdminError {
     /// A node is unreachable or rejected a request.
     #[error(transparent)]
     Ask(#[from] AskError),

@@ -10,9 +10,9 @@ mod check;
 mod commands;
 mod error;
 pub(crate) mod gateway;
-pub mod remote;
+pub(crate) mod remote;
 mod reshard;
-pub mod run;
+pub(crate) mod run;
 pub(crate) mod safe_to_stop;
 mod status;
 
@@ -22,19 +22,19 @@ use clap::{Args, Subcommand};
 
 use crate::cli::dial::{DialOptions, NodeAddress};
 use crate::cli::load;
-pub use crate::placement::{conductor, goals, plan};
+pub(crate) use crate::placement::{conductor, goals, plan};
 use crate::slots::SlotRange;
-pub use error::AdminError;
+pub(crate) use error::AdminError;
 
 /// Arguments of `flaredb admin`.
 #[derive(Clone, Debug, Args)]
-pub struct AdminOptions {
+pub(crate) struct AdminOptions {
     /// Client address (HOST:PORT) of any node; the other nodes are discovered from it
     #[arg(long, default_value = "127.0.0.1:7001", global = true, value_name = "ADDR")]
     #[arg(value_parser = NodeAddress::parse)]
     at: NodeAddress,
     /// Fail after this long without progress (ms, s or m)
-    #[arg(long, alias = "patience", value_name = "DURATION", global = true)]
+    #[arg(long, value_name = "DURATION", global = true)]
     #[arg(default_value = "60s", value_parser = load::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -292,7 +292,7 @@ impl AdminCommand {
 ///
 /// # Errors
 /// See [`AdminError`].
-pub fn run(options: &AdminOptions) -> Result<(), AdminError> {
+pub(crate) fn run(options: &AdminOptions) -> Result<(), AdminError> {
     let dialer = options.dial.dialer().map_err(remote::AskError::from)?;
     let mut dialer = dialer.with_hostnames(&options.at.hostnames);
     if let AdminCommand::Node(NodeCommand::Add { client, .. }) = &options.command {

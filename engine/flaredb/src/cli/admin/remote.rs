@@ -18,7 +18,7 @@ const BACKOFF: Duration = Duration::from_secs(1);
 
 /// Why a request to a node failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
+pub(crate) enum AskError {
     /// The TLS options are invalid. No request was sent.
     #[error(transparent)]
     Dial(#[from] DialError),
@@ -40,7 +40,7 @@ pub enum AskError {
 
 /// A connection to one node, opened on first use and reopened after a failure.
 #[derive(Debug)]
-pub struct Remote {
+pub(crate) struct Remote {
     addr: SocketAddr,
     dialer: Dialer,
     dialed: Option<Dialed>,
@@ -51,7 +51,7 @@ pub struct Remote {
 impl Remote {
     /// Creates a client for the node at this client address, without connecting.
     #[must_use]
-    pub fn new(addr: SocketAddr, dialer: Dialer) -> Self {
+    pub(crate) fn new(addr: SocketAddr, dialer: Dialer) -> Self {
         Self { addr, dialer, dialed: None, retry_at: None }
     }
 
@@ -59,7 +59,7 @@ impl Remote {
     ///
     /// # Errors
     /// See [`AskError`].
-    pub fn ask(&mut self, words: &[&str]) -> Result<String, AskError> {
+    pub(crate) fn ask(&mut self, words: &[&str]) -> Result<String, AskError> {
         let words: Vec<&[u8]> = std::iter::once(&b"FLARE.ADMIN"[..])
             .chain(words.iter().map(|w| w.as_bytes()))
             .collect();
@@ -71,7 +71,7 @@ impl Remote {
     ///
     /// # Errors
     /// Fails on an error reply or a connection failure, and for one second after the latter.
-    pub fn command(&mut self, words: &[&[u8]]) -> Result<Reply, AskError> {
+    pub(crate) fn command(&mut self, words: &[&[u8]]) -> Result<Reply, AskError> {
         if self.is_backing_off() {
             let error = io::Error::other("backing off after a failed request");
             return Err(AskError::Unreachable { addr: self.addr, error });
@@ -118,7 +118,7 @@ fn lossy(bytes: &[u8]) -> String {
 
 /// A node's identity, as reported by `FLARE.ADMIN ME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Me {
+pub(crate) struct Me {
     /// The node ID.
     pub node: NodeId,
     /// The cluster ID, in hexadecimal.
@@ -133,7 +133,7 @@ pub struct Me {
 
 /// Connections to all nodes of a cluster, discovered from one of them.
 #[derive(Debug)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     remotes: BTreeMap<NodeId, Remote>,
     records: BTreeMap<NodeId, NodeRecord>,
     dialer: Dialer,
@@ -148,7 +148,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if that node is unreachable or rejects the request.
-    pub fn find(at: SocketAddr, dialer: Dialer) -> Result<Self, AskError> {
+    pub(crate) fn find(at: SocketAddr, dialer: Dialer) -> Result<Self, AskError> {
         let dialer =
             dialer.for_cluster_at(at).map_err(|error| AskError::Unreachable { addr: at, error })?;
         let mut first = Remote::new(at, dialer.clone());
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     /// Merges the node records of all known nodes. Failures are printed to standard error.
-    pub fn refresh(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         for node in self.remotes.keys().copied().collect::<Vec<_>>() {
             match self.ask(node, &["NODES"]).and_then(|text| decode(&AdminStep::nodes(), text)) {
                 Ok(records) => records.into_iter().for_each(|record| self.merge_record(record)),
@@ -210,13 +210,13 @@ impl Cluster {
 
     /// Returns all node records, including those of removed nodes.
     #[must_use]
-    pub fn records(&self) -> &BTreeMap<NodeId, NodeRecord> {
+    pub(crate) fn records(&self) -> &BTreeMap<NodeId, NodeRecord> {
         &self.records
     }
 
     /// Returns the nodes that have a client address and have not been removed.
     #[must_use]
-    pub fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.remotes.keys().copied().collect()
     }
 
@@ -224,7 +224,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the node is unknown or the request fails.
-    pub fn ask(&mut self, node: NodeId, words: &[&str]) -> Result<String, AskError> {
+    pub(crate) fn ask(&mut self, node: NodeId, words: &[&str]) -> Result<String, AskError> {
         self.locate(node)?.ask(words)
     }
 
@@ -232,7 +232,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the node is unknown or the request fails.
-    pub fn command(&mut self, node: NodeId, words: &[&[u8]]) -> Result<Reply, AskError> {
+    pub(crate) fn command(&mut self, node: NodeId, words: &[&[u8]]) -> Result<Reply, AskError> {
         self.locate(node)?.command(words)
     }
 
@@ -245,7 +245,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the request fails or the server is not a FlareDB node.
-    pub fn who(&self, at: SocketAddr) -> Result<Me, AskError> {
+    pub(crate) fn who(&self, at: SocketAddr) -> Result<Me, AskError> {
         let text = Remote::new(at, self.dialer.clone()).ask(&["ME"])?;
         parse_me(&text).ok_or_else(|| not_flaredb(at))
     }
@@ -267,19 +267,12 @@ impl Cluster {
         words(&self.ask(node, &["ME"]).ok()?).get("replicas")?.parse().ok()
     }
 
-    /// Returns whether a reachable member besides `except` has a command version below `version`.
-    pub(super) fn has_member_below(&mut self, version: u8, except: NodeId) -> bool {
-        let is_older = |text: String| parse_command_version(&text) < version;
-        let mut others = self.nodes().into_iter().filter(|node| *node != except);
-        others.any(|node| self.ask(node, &["ME"]).is_ok_and(is_older))
-    }
-
     /// Sends a node record to all nodes and returns how many stored it. The rest receive it when
     /// they reconnect to one of those.
     ///
     /// # Errors
     /// Returns the first error if no node stored the record.
-    pub fn declare(&mut self, record: &NodeRecord) -> Result<usize, AskError> {
+    pub(crate) fn declare(&mut self, record: &NodeRecord) -> Result<usize, AskError> {
         let NodeRecord { spec, version, removed } = record;
         let [id, version] = [spec.id.to_string(), version.to_string()];
         let peer = spec.peer_addr.to_string();
@@ -301,7 +294,7 @@ impl Cluster {
     }
 
     /// Polls every node and returns the state of all groups. Unreachable nodes are skipped.
-    pub fn look(&mut self) -> BTreeMap<GroupId, Seen> {
+    pub(crate) fn look(&mut self) -> BTreeMap<GroupId, Seen> {
         let mut answers = Vec::new();
         for node in self.nodes() {
             // The reply joins those of all shards, so it decodes as the report of one.

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use engine::placement::{self, Executor, Unfinished};
+use engine::placement::{Executor, Unfinished};
 use engine::{AdminStep, ConfStep, GroupId, NodeId, Term};
 
 use super::conductor::Conductor;
-use super::goals::Goals;
 use super::plan::{Seen, Step};
 use super::remote::{AskError, Cluster, decode};
 use super::status::name;
@@ -17,7 +16,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why a placement change did not complete. Completed steps are kept; a retry resumes it.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub(crate) enum RunError {
     /// A group cannot proceed without operator action.
     #[error(
         "group {}: {why}. Completed steps are kept; repeat the command to resume",
@@ -46,15 +45,6 @@ pub enum RunError {
         /// The condition the group was waiting for, or its last error.
         why: String,
     },
-}
-
-/// Moves every group in `goals` to its target placement and returns the number of groups.
-///
-/// # Errors
-/// Fails if the remaining groups are blocked, or if none makes progress for `timeout`.
-pub fn reach(cluster: &mut Cluster, goals: Goals, timeout: Duration) -> Result<usize, RunError> {
-    placement::reach(&mut Printing::new(cluster), goals, timeout)
-        .map_err(|unfinished| RunError::of(unfinished, timeout))
 }
 
 impl RunError {

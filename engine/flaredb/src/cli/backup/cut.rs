@@ -5,14 +5,14 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId};
+use engine::{Cut, CutError, CutReader, CutTransport, GroupId};
 
 use super::format::Saved;
 use super::save::SlotWriter;
 use super::user_source::UserSource;
 use super::{BackupError, BackupOptions, Progress, failed, owners};
 use crate::cli::admin::gateway::Gateway;
-use crate::cli::admin::remote::{AskError, Cluster};
+use crate::cli::admin::remote::Cluster;
 use crate::kv::Kv;
 use crate::rdb::FieldTtl;
 use crate::register::may_be_home;
@@ -23,25 +23,13 @@ pub(super) const ATTEMPTS_FOR: Duration = Duration::from_secs(4);
 /// The pause before more attempts, each of which may stall writes.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Returns a node that replies but does not support cuts, if there is one.
-fn outdated_node(cluster: &mut Cluster) -> Option<NodeId> {
-    cluster.nodes().into_iter().find(|node| {
-        let reply = cluster.ask(*node, &["CUT"]);
-        matches!(reply, Err(AskError::Refused(text)) if text.starts_with("ERR unknown subcommand"))
-    })
-}
-
-/// Writes a consistent backup, and returns its key counts, or a node that does not
-/// support cuts. Starts again if a cut cannot be read, as when one of its groups has been merged
-/// away since.
+/// Writes a consistent backup, and returns its key counts. Starts again if a cut cannot be read, as
+/// when one of its groups has been merged away since.
 pub(super) fn save(
     cluster: &mut Cluster,
     options: &BackupOptions,
     (initial, cluster_id): (SlotMap, u128),
-) -> Result<Result<Saved, NodeId>, BackupError> {
-    if let Some(node) = outdated_node(cluster) {
-        return Ok(Err(node));
-    }
+) -> Result<Saved, BackupError> {
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
     let (mut first_failure, mut progress) = (None, Progress::new());
     let (output, timeout, mut is_partial) = (&options.output, options.connect.timeout, false);
@@ -62,10 +50,9 @@ pub(super) fn save(
                 match output.write(write) {
                     // Standard output cannot be rewound.
                     Err(BackupError::Ask(why)) if !output.is_stdout() => why.to_string(),
-                    result => return result.map(Ok),
+                    result => return result,
                 }
             }
-            Err(CutError::Unsupported(node)) => return Ok(Err(node)),
             Err(error) => {
                 if let CutError::NoLeader(group) = error {
                     let table = SlotTable::new(initial);

@@ -27,7 +27,7 @@ mod validate;
 pub(crate) use capacity::{Capacity, Shortfall};
 pub(crate) use destination::Destination;
 pub(crate) use replies::{is_retryable, leader_in};
-pub use salvage::{SalvageOptions, salvage};
+pub(crate) use salvage::{SalvageOptions, salvage};
 pub(crate) use validate::{Contents, Filter, Skip};
 
 use std::collections::BTreeMap;
@@ -83,7 +83,7 @@ pub(crate) struct ConnectOptions {
     #[arg(value_parser = NodeAddress::parse)]
     at: NodeAddress,
     /// Time limit for backing up one group, or for writes to make progress (ms, s or m)
-    #[arg(long, alias = "patience", value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION")]
     #[arg(default_value = "10m", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -98,7 +98,7 @@ impl ConnectOptions {
 
 /// Arguments of `flaredb backup`.
 #[derive(Clone, Debug, Args)]
-pub struct BackupOptions {
+pub(crate) struct BackupOptions {
     #[command(flatten)]
     output: Output,
     /// Save each group at its own point in time, without pausing writes
@@ -115,7 +115,7 @@ pub struct BackupOptions {
 
 /// Arguments of `flaredb restore`.
 #[derive(Clone, Debug, Args)]
-pub struct RestoreOptions {
+pub(crate) struct RestoreOptions {
     /// RDB file to read, or - for standard input
     file: PathBuf,
     #[command(flatten)]
@@ -143,7 +143,7 @@ pub struct RestoreOptions {
 
 /// Why a backup, restore or salvage failed or is incomplete.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub(crate) enum BackupError {
     /// A node is unreachable or rejected a request.
     #[error(transparent)]
     Ask(#[from] AskError),
@@ -299,7 +299,7 @@ fn discover(
 ///
 /// # Errors
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
-pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
+pub(crate) fn backup(options: &BackupOptions) -> Result<(), BackupError> {
     let saved = write_backup(options)?;
     eprintln!("saved {} keys to {}", saved.keys, options.output.file.display());
     eprintln!("{}", options.format.compatibility(saved));
@@ -310,18 +310,11 @@ fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
     let (mut cluster, initial, _) = connect(&options.connect)?;
     let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at.addr)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
-    let take_cut = || cut::save(&mut cluster, options, (initial, cluster_id));
-    let at_cut = (!options.per_group).then(take_cut).transpose()?;
-    if let Some(Err(node)) = at_cut {
-        eprintln!("node {node} runs an older version, so each group is saved at its own time");
+    if !options.per_group {
+        return cut::save(&mut cluster, options, (initial, cluster_id));
     }
-    match at_cut {
-        Some(Ok(saved)) => Ok(saved),
-        _ => {
-            let mut source = save::Source::new(cluster, cluster_id, initial);
-            options.output.write(|out| source.save(options, out))
-        }
-    }
+    let mut source = save::Source::new(cluster, cluster_id, initial);
+    options.output.write(|out| source.save(options, out))
 }
 
 /// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.
@@ -330,7 +323,7 @@ fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
 /// See [`BackupError`]. Nothing is written if the file is invalid, exceeds a node's memory limit,
 /// or has unsupported data and `--skip-unsupported` was not given. Keys restored before a later
 /// failure are kept.
-pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
+pub(crate) fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let mut input = Input::open(&options.file, !options.dry_run || options.replace)?;
     let filter = Filter::new(options.database, value_bytes_max(&options.connect)?);
     let dialer = dialer_for_all(&options.connect)?;

@@ -22,7 +22,7 @@ use crate::slots::{SlotMap, SlotSet, SlotTable};
 
 /// Arguments of `flaredb salvage`.
 #[derive(Clone, Debug, Args)]
-pub struct SalvageOptions {
+pub(crate) struct SalvageOptions {
     #[command(flatten)]
     output: Output,
     /// Data directories of all surviving nodes, which must be stopped
@@ -40,7 +40,7 @@ pub struct SalvageOptions {
 ///
 /// # Errors
 /// See [`BackupError`]. After [`BackupError::Incomplete`] the file has still been written.
-pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
+pub(crate) fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let mut nodes: Vec<OfflineNode> = Vec::new();
     for dir in &options.dirs {
         eprintln!("reading {}", dir.display());

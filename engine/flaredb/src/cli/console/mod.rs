@@ -41,14 +41,14 @@ struct CommonOptions {
 
 /// Arguments of `flaredb status`.
 #[derive(Clone, Debug, Args)]
-pub struct StatusOptions {
+pub(crate) struct StatusOptions {
     #[command(flatten)]
     nodes: CommonOptions,
 }
 
 /// Arguments of `flaredb top`.
 #[derive(Clone, Debug, Args)]
-pub struct TopOptions {
+pub(crate) struct TopOptions {
     #[command(flatten)]
     nodes: CommonOptions,
     /// Print one report and exit; the exit code is that of `flaredb status`
@@ -61,7 +61,7 @@ pub struct TopOptions {
 
 /// Why `status` or `top` failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ConsoleError {
+pub(crate) enum ConsoleError {
     /// No node returned its state.
     #[error("cannot get status from {addr}: {why}. Pass a running node's `http` address with --at")]
     Nobody {
@@ -83,7 +83,7 @@ pub enum ConsoleError {
 ///
 /// # Errors
 /// See [`ConsoleError`].
-pub fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
+pub(crate) fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
     let nodes = Poller::find(&options.nodes.at, &options.nodes.dial)?;
     let observe = || {
         let sample = nodes.sample();
@@ -112,7 +112,7 @@ fn exit_code(overview: &Overview) -> ExitCode {
 ///
 /// # Errors
 /// See [`ConsoleError`].
-pub fn top(options: &TopOptions) -> Result<ExitCode, ConsoleError> {
+pub(crate) fn top(options: &TopOptions) -> Result<ExitCode, ConsoleError> {
     let nodes = Poller::find(&options.nodes.at, &options.nodes.dial)?;
     if !options.once && !options.nodes.json {
         top::run(&nodes, options.every)?;

@@ -183,7 +183,7 @@ fn plain(info: MetricInfo) -> Value {
         false => (format!("rate({series}[$__rate_interval])"), "ops"),
     };
     panel(
-        &info.standard_name().replace('_', " "),
+        &info.exported_name().trim_end_matches("_total").replace('_', " "),
         info.help.trim(),
         unit,
         &[("core {{core}}", query)],
@@ -191,7 +191,7 @@ fn plain(info: MetricInfo) -> Value {
 }
 
 fn name(info: &MetricInfo) -> String {
-    format!("flaredb_{}{}", info.standard_name(), if info.is_gauge() { "" } else { "_total" })
+    format!("flaredb_{}", info.exported_name())
 }
 
 fn sum(gauge: &str) -> String {

@@ -16,7 +16,7 @@ use crate::config::Sources;
 
 /// Arguments of `flaredb generate`.
 #[derive(Clone, Debug, Args)]
-pub struct GenerateOptions {
+pub(crate) struct GenerateOptions {
     #[command(subcommand)]
     artifact: Artifact,
 }
@@ -87,7 +87,7 @@ pub(super) enum Artifact {
 
 /// Returns the generated file. `program` is the command definition used for completions.
 #[must_use]
-pub fn text(options: &GenerateOptions, program: &mut Command) -> String {
+pub(crate) fn text(options: &GenerateOptions, program: &mut Command) -> String {
     match &options.artifact {
         Artifact::Systemd { config, user, binary } => {
             let description = "FlareDB, a sharded, replicated key-value store";

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why the load generator failed. The cluster keeps running.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     /// A connection failed. Commands in flight may have been applied.
     #[error("load generator connection to {addr} failed: {error}")]
     Connection {
@@ -43,7 +43,7 @@ pub enum LoadError {
 ///
 /// # Errors
 /// Fails unless the text is an integer with an optional unit.
-pub fn duration(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     server_common::values::parse_duration(text)
 }
 
@@ -61,7 +61,11 @@ struct Counters {
 ///
 /// # Errors
 /// Fails if a connection fails.
-pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<(), LoadError> {
+pub(crate) fn drive(
+    nodes: &[Node],
+    duration: Duration,
+    stop: &AtomicBool,
+) -> Result<(), LoadError> {
     let counters = Counters::default();
     let ended = AtomicBool::new(false);
     let before = report::CoreStats::of(nodes);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::begin_options::BeginOptions;
 use super::codec::Reader;
-use super::versions::{EXCERPT_VERSION, RELEASE_0_1_1, WATCH_VERSION};
+use super::versions::{EXCERPT_VERSION, WATCH_VERSION};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopyFlags {
@@ -17,12 +17,8 @@ pub(crate) struct CopyFlags {
 }
 
 impl CopyFlags {
-    /// Returns the flags for a cluster in which every node has this command version.
-    pub(crate) fn new(version: u8, is_one_group: bool) -> Self {
-        Self {
-            in_place: is_one_group && version >= RELEASE_0_1_1,
-            stores_equal: version >= WATCH_VERSION,
-        }
+    pub(crate) fn new(is_one_group: bool) -> Self {
+        Self { in_place: is_one_group, stores_equal: true }
     }
 
     /// Separates the flags from the other operands of a begin entry.

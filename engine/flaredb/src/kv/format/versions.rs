@@ -8,24 +8,11 @@
 /// The highest command version that this build can apply.
 pub const COMMAND_VERSION: u8 = 16;
 
-/// The command version of release 0.1.1. Senders test for it before they use anything of versions
-/// 6 to 13. The constants for 6 to 12 classify entries, and guard state that they may have created.
-pub(crate) const RELEASE_0_1_1: u8 = 13;
-
-/// The command version that introduced slot handoffs.
-pub(crate) const HANDOFF_VERSION: u8 = 2;
-
-/// The command version that introduced transactions across slots.
-pub(crate) const TRANSACTION_VERSION: u8 = 3;
-
 /// The command version that introduced lists, sets, sorted sets, streams and scripts.
 pub(crate) const COLLECTION_VERSION: u8 = 5;
 
 /// The command version that introduced checked entries.
 pub(crate) const CHECKED_VERSION: u8 = 6;
-
-/// The command version that introduced bounded handoff jobs.
-pub(in crate::kv) const BOUNDED_JOB_VERSION: u8 = 6;
 
 /// The command version that introduced the excerpts and checks of scripts, and transactions that
 /// run in place.
@@ -39,9 +26,6 @@ pub(in crate::kv) const BULK_VERSION: u8 = 9;
 
 /// The command version that introduced handoffs of several partitions.
 pub(in crate::kv) const COMBINED_VERSION: u8 = 10;
-
-/// The command version that introduced the user table.
-pub(crate) const USERS_VERSION: u8 = 11;
 
 /// The command version that introduced the consumer groups of streams.
 pub(crate) const GROUPS_VERSION: u8 = 12;
@@ -62,14 +46,8 @@ pub(in crate::kv) const METERED_V2_VERSION: u8 = 14;
 /// The command version that introduced staged entries, and the limits for large values.
 pub(crate) const LARGE_VERSION: u8 = 14;
 
-/// The command version that introduced the wide window of a handoff.
-pub(crate) const WIDE_HANDOFF_VERSION: u8 = 15;
-
 /// The command version that introduced scripts that keep their locks after a conflict.
 pub(crate) const SCRIPT_LOCKS_VERSION: u8 = 15;
-
-/// The command version that introduced the summed fingerprints of long strings.
-pub(in crate::kv) const SUMMED_FINGERPRINT_VERSION: u8 = 15;
 
 /// The command version that introduced the third form of metered transactions.
 pub(in crate::kv) const METERED_V3_VERSION: u8 = 16;

@@ -68,8 +68,7 @@ impl Shape {
     }
 
     /// Returns the shape of a move or a pop across slots. Several in one transaction would copy
-    /// their whole collections, so they count as scripts, and their batch runs on excerpts. Every
-    /// sequencer needs command version 15 for that.
+    /// their whole collections, so they count as scripts, and their batch runs on excerpts.
     pub(crate) fn of_move_or_pop(op: &Op, keys: usize) -> Option<Self> {
         use AcrossSlots::{MoveLast, MoveMember, MoveNamedEnd, Pop};
         let Decoded::Collection(operation) = Decoded::of(step_of(op))? else { return None };
@@ -78,11 +77,10 @@ impl Shape {
             .then_some(Self { scripts: 1, writes: true, ..shape })
     }
 
-    /// Whether these requests can be one batch. Without [checked entries](crate::kv::checked), a
-    /// limit could cut a reply after the writes have taken effect.
-    pub(crate) fn is_valid(self, supports_checked: bool) -> bool {
+    /// Whether these requests can be one batch.
+    pub(crate) fn is_valid(self) -> bool {
         let is_within = match self.scripts {
-            0 => self.bytes <= BYTES_MAX && (supports_checked || !self.needs_check()),
+            0 => self.bytes <= BYTES_MAX,
             n => n == self.requests && n <= SCRIPTS_MAX && self.bytes <= SCRIPT_BYTES_MAX,
         };
         is_within && self.keys <= KEYS_MAX
@@ -145,7 +143,6 @@ pub(crate) fn merge<'a>(
     requests: impl Iterator<Item = &'a Op>,
     shape: Shape,
     stamp: u64,
-    command_version: u8,
 ) -> (Bytes, Layout) {
     // A step adds its length and its kind to the request.
     let mut entry = start(entry::TRANSACTION, stamp, 1 + shape.bytes + 4 * shape.requests);
@@ -162,9 +159,8 @@ pub(crate) fn merge<'a>(
     }
     let entry = Bytes::from(entry);
     let layout = Layout { blocks, writes: shape.writes };
-    let limit = WorkLimit::new(BATCH_WORK_MAX, command_version);
-    if let Some(limit) = limit.filter(|_| shape.is_slow && may_work_long(&entry)) {
-        return (metered(&entry, limit), layout);
+    if shape.is_slow && may_work_long(&entry) {
+        return (metered(&entry, WorkLimit::new(BATCH_WORK_MAX)), layout);
     }
     (if shape.needs_check() { checked(entry) } else { entry }, layout)
 }

@@ -36,14 +36,6 @@ impl Kv {
     pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
         self.export().filter_map(basic)
     }
-
-    /// Like [`Kv::export_in`], but **leaves out lists, sets, sorted sets and streams**.
-    pub fn contents_in(
-        &self,
-        slots: &SlotSet,
-    ) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> + use<'_> {
-        self.export_in(slots).filter_map(basic)
-    }
 }
 
 fn basic<'a>(

@@ -30,11 +30,6 @@ impl Kv {
         self.gauges.clock.set(clock.unwrap_or(0));
         self.count_memory(bytes);
         self.publish_databases();
-        if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections())
-            && self.partitions.iter().any(|partition| partition.had_collections)
-        {
-            node.note_collections();
-        }
         if self.has_transacted {
             self.publish_transactions(self.transaction_stats());
         }

@@ -4,7 +4,6 @@ use super::Kv;
 use super::routing::put_moved;
 use crate::kv::format::List;
 use crate::kv::format::answer::{ArrayWriter, status};
-use crate::kv::format::versions::SUMMED_FINGERPRINT_VERSION;
 use crate::slots::slot_of;
 
 impl Kv {
@@ -23,11 +22,7 @@ impl Kv {
     /// Whether the leader should propose the switch to summed fingerprints.
     #[inline]
     pub(super) fn wants_summed_fingerprints(&self) -> bool {
-        self.serving().any(|partition| partition.fingerprints.wants_sums())
-            && self
-                .node
-                .as_ref()
-                .is_some_and(|it| it.common_version() >= SUMMED_FINGERPRINT_VERSION)
+        self.serving().any(|partition| partition.fingerprints.wants_sums()) && self.node.is_some()
     }
 
     pub(super) fn apply_summed_fingerprints(&mut self, reply: &mut Vec<u8>) {

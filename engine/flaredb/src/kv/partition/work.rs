@@ -26,9 +26,7 @@ use super::transaction::GROWTH_MAX;
 use super::types::Family;
 use crate::kv::format::codec::{Operand, Reader, encode, header};
 use crate::kv::format::entry::{METERED_TRANSACTION, METERED_V2, METERED_V3, Step};
-use crate::kv::format::versions::{
-    METERED_V2_VERSION, METERED_V3_VERSION, RELEASE_0_1_1, WORK_VERSION,
-};
+use crate::kv::format::versions::{METERED_V2_VERSION, METERED_V3_VERSION, WORK_VERSION};
 use crate::kv::format::{Query, Write};
 use crate::spec::{ALL_GROUPS, FAST, RETURNS};
 
@@ -172,20 +170,19 @@ pub(crate) struct WorkLimit {
 }
 
 impl WorkLimit {
-    /// Returns the usual form for a cluster at this command version, if it has one.
-    pub(crate) fn new(units: u32, version: u8) -> Option<Self> {
-        let form = if version >= METERED_V2_VERSION { Form::V2 } else { Form::V1 };
-        (version >= RELEASE_0_1_1).then_some(Self { units, form })
+    /// Returns the usual form.
+    pub(crate) fn new(units: u32) -> Self {
+        Self { units, form: Form::V2 }
     }
 
     pub(crate) fn v1(units: u32) -> Self {
         Self { units, form: Form::V1 }
     }
 
-    /// Switches to the third form if `entry` profits from it, and the cluster has its version.
+    /// Switches to the third form if `entry` profits from it.
     /// Other entries keep their form, with which they can take their locks early.
-    pub(crate) fn for_entry(self, entry: &[u8], version: u8) -> Self {
-        match version >= METERED_V3_VERSION && repeats_edits(entry) {
+    pub(crate) fn for_entry(self, entry: &[u8]) -> Self {
+        match repeats_edits(entry) {
             true => Self { form: Form::V3, ..self },
             false => self,
         }

@@ -41,7 +41,7 @@ impl Limits {
 
     /// Limits for values of up to this many bytes.
     #[must_use]
-    pub fn for_values(value_bytes_max: usize) -> Self {
+    pub(crate) fn for_values(value_bytes_max: usize) -> Self {
         Self {
             bulk_bytes_max: value_bytes_max,
             arguments_max: 1024 * 1024,

@@ -98,7 +98,7 @@ impl Connection {
         }
         if !is_held {
             self.access.epoch = epoch;
-            self.routing.forget_version_wait();
+            self.routing.forget_users_wait();
         }
         true
     }
@@ -177,7 +177,7 @@ impl Connection {
         // A repair must work without a quorum, but a node that has one is about to be confirmed.
         if self.session.standing() == Standing::Unconfirmed
             && audit::is_destructive(spec, args)
-            && self.wait_for_version(context)
+            && self.wait_for_users(context)
         {
             return Ok(false);
         }
@@ -186,7 +186,7 @@ impl Connection {
         };
         let (sub, standing) = (spec.sub(args)?, self.session.standing());
         if !matches!(standing, Standing::Confirmed(_)) && needs_confirmation(spec, sub, standing) {
-            if self.wait_for_version(context) {
+            if self.wait_for_users(context) {
                 return Ok(false);
             } else if !self.server.users().is_confirmed() {
                 self.access.refused_ms = context.unix_ms();

@@ -90,7 +90,7 @@ impl Connection {
         let expected = expected.filter(|(slot, _)| run.shape.has_scripts() && *slot == first_slot);
         if !run.shape.writes()
             || expected.is_none() && run.slots.len() == 1
-            || !run.shape.is_valid(self.server.supports_0_1_1(view))
+            || !run.shape.is_valid()
             || !self.server.has_sequencer(self.shard)
             || matches!(&run.op, Op::Write(entry) if is_local_script(entry, &self.server, view))
             || self.membership.is_excluded

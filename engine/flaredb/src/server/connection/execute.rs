@@ -6,11 +6,11 @@ use super::Connection;
 use super::routing::RouteCheck;
 use crate::command::session::Span;
 use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, audit};
-use crate::kv::{WATCH_VERSION, later};
+use crate::kv::later;
 use crate::resp::Args;
 use crate::server::job::FanOut;
 use crate::slots::{Route, SlotRange};
-use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_QUEUE, READ};
+use crate::spec::{BLOCKING, NO_QUEUE, READ};
 use crate::state::topology::remote_leader;
 
 /// How the request of a command reaches its keys.
@@ -41,18 +41,8 @@ impl Connection {
         let own = spec.slots(&args);
         self.begin_trace(spec, &args, context.unix_micros());
         let span = self.span_of(spec, own);
-        if (span == Span::Many || spec.has(COLLECTIONS) || spec.role == Role::Watch)
-            && !(spec.role == Role::Select && args.at(1) == b"0")
-            && self.check_versions(spec, span, context).is_none()
-        {
-            return;
-        }
         let Some(path) = self.route(spec, span, context) else { return };
-        if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(context.view()) {
-            self.reject(&CommandError::FULL, context);
-        } else if context.is_over_soft_output_limit()
-            && self.lacks_room_for_reply(spec, &args, context)
-        {
+        if context.is_over_soft_output_limit() && self.lacks_room_for_reply(spec, &args, context) {
             self.refuse_for_output(span, context);
         } else if self.session.transaction.is_none() || spec.has(NO_QUEUE) {
             self.invoke(spec, args, once, (span, path), context, reader);
@@ -126,38 +116,6 @@ impl Connection {
             _ => false,
         };
         Some(if is_job { Path::Job } else { Path::Direct { slot, route, is_follower_read } })
-    }
-
-    /// Waits for unknown versions of nodes, and refuses a command across slots if one is too old.
-    fn check_versions(
-        &mut self,
-        spec: &Spec,
-        span: Span,
-        context: &mut ProtocolContext<'_>,
-    ) -> Option<()> {
-        let outdated = match span {
-            Span::Many => self.server.node_without_transactions(context.view()),
-            _ => self.server.node_without_collections(context.view()),
-        };
-        let version = if spec.role == Role::Watch { WATCH_VERSION } else { spec.version };
-        if version > 0
-            && matches!(self.server.node_without(version, context.view()), Some((_, false)))
-            && self.wait_for_version(context)
-        {
-            return None;
-        }
-        match outdated {
-            Some((_, false)) if self.wait_for_version(context) => None,
-            Some((node, is_known)) if span == Span::Many => {
-                if spec.role == Role::Exec {
-                    self.end_transaction();
-                }
-                self.reject(&CommandError::cross_slot(node, is_known), context);
-                None
-            }
-            // The handler refuses collections, so that scripts are covered too.
-            _ => Some(()),
-        }
     }
 
     /// Redirects a command unless this node can serve its slot. Returns whether a follower does.

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
+use engine::{GroupId, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use super::slow_scripts::SlowScripts;
 use super::{Connection, State};
@@ -118,7 +118,7 @@ impl Connection {
             first.shape = Shape::of(&first.op, 1);
         }
         let mut shape = if is_unshaped { None } else { Shape::of(&op, keys) };
-        if shape.is_none() && slots.len() > 1 && self.batches_moves(context.view()) {
+        if shape.is_none() && slots.len() > 1 && self.batches_moves() {
             shape = Shape::of_move_or_pop(&op, keys);
         }
         let writes = matches!(op, Op::Write(_));
@@ -131,8 +131,8 @@ impl Connection {
     }
 
     /// In a batch, the memory limit would not see that SMOVE adds data to a full node.
-    fn batches_moves(&self, view: &NodeView) -> bool {
-        self.server.supports_script_locks(view) && !self.server.is_any_node_full()
+    fn batches_moves(&self) -> bool {
+        !self.server.is_any_node_full()
     }
 
     pub(super) fn groups_of<'s>(&self, slots: impl IntoIterator<Item = &'s u16>) -> Vec<GroupId> {
@@ -153,9 +153,9 @@ impl Connection {
                 self.start_run(only, true, context);
                 continue;
             }
-            let by_group = self.take_runs_by_group(context.view());
+            let by_group = self.take_runs_by_group();
             if by_group.is_empty() {
-                let length = self.run_length(context.view());
+                let length = self.run_length();
                 let commands = self.forwarded.waiting.drain(..length).collect();
                 self.start_run(commands, true, context);
             }
@@ -164,11 +164,8 @@ impl Connection {
     }
 
     /// With order per key, takes the first commands as long as each stays in one group.
-    fn take_runs_by_group(&mut self, view: &NodeView) -> BTreeMap<GroupId, Vec<Command>> {
+    fn take_runs_by_group(&mut self) -> BTreeMap<GroupId, Vec<Command>> {
         let (mut runs, waiting) = (BTreeMap::<_, Vec<_>>::new(), &mut self.forwarded.waiting);
-        if !self.server.supports_0_1_1(view) {
-            return runs;
-        }
         // Another thread may change the table meanwhile, and a slot must stay in one run.
         let (table, mut routes, mut sum) =
             (self.server.slot_table(), BTreeMap::new(), Shape::default());
@@ -180,9 +177,7 @@ impl Connection {
             let group = group_of(&slots[0]);
             sum = sum + *shape;
             // A script may use keys that it does not declare.
-            if sum.has_scripts()
-                || !sum.is_valid(true)
-                || slots.iter().any(|it| group_of(it) != group)
+            if sum.has_scripts() || !sum.is_valid() || slots.iter().any(|it| group_of(it) != group)
             {
                 break;
             }
@@ -214,23 +209,23 @@ impl Connection {
     }
 
     /// Counts the first command, and those after it that form a batch with it.
-    fn run_length(&self, view: &NodeView) -> usize {
+    fn run_length(&self) -> usize {
         let (all, first) = (&self.forwarded.waiting, &self.forwarded.waiting[0]);
         let Some(own) = first.shape else { return 1 };
-        let (mut length, mut total, checks) = (1, own, self.server.supports_0_1_1(view));
+        let (mut length, mut total) = (1, own);
         for next in all.iter().skip(1) {
             // The leader evaluates scripts in one slot, which is faster than a larger batch.
             let is_apart = own.has_scripts()
                 && next.slots != first.slots
                 && (first.slots.len() == 1 || next.slots.len() == 1);
             let sum = next.shape.map(|shape| total + shape);
-            let Some(sum) = sum.filter(|sum| !is_apart && sum.is_valid(checks)) else { break };
+            let Some(sum) = sum.filter(|sum| !is_apart && sum.is_valid()) else { break };
             (length, total) = (length + 1, sum);
         }
         let is_faster = length >= BATCH_COMMANDS_MIN
             || all.range(..length).any(|command| command.slots.len() > 1)
             || self.groups_of(all.range(..length).flat_map(|command| &command.slots)).len() == 1;
-        if is_faster && self.server.node_without_transactions(view).is_none() { length } else { 1 }
+        if is_faster { length } else { 1 }
     }
 
     /// Starts the job of some commands. If it `may_share`, a sequencer may run them instead.
@@ -249,8 +244,7 @@ impl Connection {
             (only.op.clone(), None)
         } else {
             self.now = later(self.now, context.unix_ms());
-            let version = self.server.command_version(context.view());
-            let (entry, layout) = merge(commands.iter().map(|it| &it.op), shape, self.now, version);
+            let (entry, layout) = merge(commands.iter().map(|it| &it.op), shape, self.now);
             slots.sort_unstable();
             slots.dedup();
             (Op::Write(entry), Some(layout))

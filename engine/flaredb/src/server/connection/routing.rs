@@ -16,10 +16,10 @@ use crate::server::job::{EAGER_MS, WAIT_MS_MAX};
 use crate::slots::Route;
 use crate::state::topology::remote_leader;
 
-/// How long a connection waits to learn the version of a node. Covers a redial.
-const VERSION_WAIT_MS: u64 = 2000;
+/// How long a connection waits for confirmed users. Covers a redial.
+const USERS_WAIT_MS: u64 = 2000;
 /// After such a wait has failed, the connection does not wait again for this long.
-const VERSION_RETRY_MS: u64 = 60_000;
+const USERS_RETRY_MS: u64 = 60_000;
 /// The tickets of a probe and of the pause after it. No request number is this high.
 const PROBE: Ticket = Ticket(u64::MAX - 1);
 const PAUSE: Ticket = Ticket(u64::MAX - 2);
@@ -40,8 +40,8 @@ pub(super) struct Routing {
     unreachable: Option<u16>,
     /// The number of requests in [`State::Moved`].
     moved: usize,
-    /// When the last wait for the version of a node began.
-    version_wait: Option<u64>,
+    /// When the last wait for confirmed users began.
+    users_wait: Option<u64>,
     /// That wait has paused the connection until the next tick.
     is_paused: bool,
 }
@@ -51,9 +51,9 @@ impl Routing {
         self.probe.is_some() || self.is_paused
     }
 
-    /// Lets the next [`Connection::wait_for_version`] take its full time.
-    pub(super) fn forget_version_wait(&mut self) {
-        self.version_wait = None;
+    /// Lets the next [`Connection::wait_for_users`] take its full time.
+    pub(super) fn forget_users_wait(&mut self) {
+        self.users_wait = None;
     }
 
     /// Whether a command may use `route` without [`Connection::check_route`].
@@ -138,15 +138,13 @@ impl Connection {
         context.forward(route.group(), op, PROBE);
     }
 
-    /// Pauses parsing because a command needs the version of a node that has just been added, or
-    /// that this node has yet to hear of, or needs confirmed users. Returns false once that has
-    /// taken too long.
+    /// Pauses parsing until the users are confirmed. Returns false once that has taken too long.
     #[cold]
-    pub(super) fn wait_for_version(&mut self, context: &mut ProtocolContext<'_>) -> bool {
+    pub(super) fn wait_for_users(&mut self, context: &mut ProtocolContext<'_>) -> bool {
         let now = context.unix_ms();
-        let wait = &mut self.routing.version_wait;
-        wait.take_if(|since| now.abs_diff(*since) > VERSION_RETRY_MS);
-        if now.abs_diff(*wait.get_or_insert(now)) > VERSION_WAIT_MS {
+        let wait = &mut self.routing.users_wait;
+        wait.take_if(|since| now.abs_diff(*since) > USERS_RETRY_MS);
+        if now.abs_diff(*wait.get_or_insert(now)) > USERS_WAIT_MS {
             return false;
         }
         if !self.has_requests_in_flight() {

@@ -93,7 +93,7 @@ impl Connection {
         // The later commands are encoded before SELECT runs.
         if spec.role == Role::Select {
             let (word, refusal) = (args.args().at(1), CommandError::SELECT);
-            let selected = self.session.database_named(word, context.view(), refusal);
+            let selected = self.session.database_named(word, refusal);
             if let (Some(open), Ok(database)) = (&mut self.session.transaction, selected) {
                 open.database = Some(database);
             }

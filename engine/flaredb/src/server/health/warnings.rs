@@ -106,7 +106,7 @@ fn unreachable_nodes(view: &NodeView) -> Vec<NodeId> {
 fn count_signs(view: &NodeView) -> u64 {
     let count = |shard: &Arc<engine::ShardMetrics>| {
         let reconnections: u64 =
-            shard.peers().all().iter().map(|(_, peer)| peer.connects().read()).sum();
+            shard.peers.all().iter().map(|(_, peer)| peer.connects.read()).sum();
         let refusals = shard.wal_refused.read() + shard.requests_refused.read();
         let snapshots = shard.each().find(|(name, _)| *name == "snapshot_failures");
         let failures = shard.groups_faulted.read() + shard.failed.read();

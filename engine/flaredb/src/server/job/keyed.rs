@@ -185,12 +185,11 @@ impl KeyedJob {
 pub(super) fn led_key(
     entry: &Bytes,
     slots: &[u16],
-    Cluster { server, table, view, .. }: Cluster<'_>,
+    Cluster { table, view, .. }: Cluster<'_>,
 ) -> Option<Bytes> {
     let is_led = |slot| view.leader(table.group_of(slot)) == Some(view.node());
     let has_choice = slots.len() > 1 && !slots.iter().copied().all(is_led);
-    let request =
-        (has_choice && server.supports_extended_begin(view)).then(|| Envelope::of_entry(entry))?;
+    let request = has_choice.then(|| Envelope::of_entry(entry))?;
     request.find_key(|key| is_led(slot_of(key))).map(|key| entry.slice_ref(key))
 }
 

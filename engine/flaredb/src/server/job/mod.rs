@@ -160,8 +160,8 @@ impl Job {
                 Self::Script(Box::new(job.with_delegates(delegates)))
             }
             op if !is_batch && CombiningJob::suits(&op, &run.slots, context.view()) => {
-                let (view, unix_ms) = (context.view(), context.unix_ms());
-                Self::Combining(Box::new(CombiningJob::new(op, run.slots, server, view, unix_ms)))
+                let unix_ms = context.unix_ms();
+                Self::Combining(Box::new(CombiningJob::new(op, run.slots, server, unix_ms)))
             }
             op => {
                 let writes = if is_batch { run.shape.writes() } else { matches!(op, Op::Write(_)) };

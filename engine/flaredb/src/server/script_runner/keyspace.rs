@@ -20,10 +20,6 @@ use crate::slots::{SlotRange, SlotSet};
 use crate::state::topology::local_slots;
 use crate::sync::lock;
 
-const NOT_UPGRADED: CommandError = CommandError::of(
-    "ERR keyspace commands in scripts and MULTI need 0.1.1 on every node; finish the upgrade",
-);
-
 /// An error is the answer of a group.
 type Fetched<T> = Result<T, Bytes>;
 
@@ -36,9 +32,6 @@ impl Host<'_, '_> {
         out: &mut Vec<u8>,
     ) -> Result<(), CommandError> {
         let (server, database) = (self.session.server(), self.session.database());
-        if !server.may_read_excerpts(self.view) {
-            return Err(NOT_UPGRADED);
-        }
         let slots = &match &action {
             &(Action::Slot(slot, _) | Action::KeyScan(KeyScan { slot: Some(slot), .. })) => {
                 SlotRange { first: slot, last: slot }.into()

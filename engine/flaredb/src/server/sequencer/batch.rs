@@ -105,9 +105,8 @@ impl Sequencer {
             [only] if only.is_local() => (only.run.clone(), None),
             all => {
                 let shape = all.iter().fold(Shape::default(), |sum, it| sum + it.run.shape);
-                let version = self.server.command_version(context.view());
                 let ops = all.iter().map(|it| &it.run.op);
-                let (entry, layout) = merge(ops, shape, context.unix_ms(), version);
+                let (entry, layout) = merge(ops, shape, context.unix_ms());
                 (Run { op: Op::Write(entry), slots: slots_of(all), shape }, Some(layout))
             }
         };
@@ -125,8 +124,7 @@ impl Sequencer {
         );
         // Batches that wait for each other would delay the hint, and then the contended queue.
         let yields = matches!(id.queue, QueueId::Local { .. })
-            && members.iter().all(|it| it.conflicts < YIELDS_MAX)
-            && self.server.supports_extended_begin(context.view());
+            && members.iter().all(|it| it.conflicts < YIELDS_MAX);
         job.set_yields(yields);
         if let (Job::Script(job), QueueId::Local { .. }, 2..) = (&mut job, id.queue, members.len())
         {
@@ -240,8 +238,7 @@ mod tests {
     #[test]
     fn only_an_unknown_outcome_is_shared() {
         let op = Op::Write(Write::Take(b"k").encode(0));
-        let (_, layout) =
-            merge([&op, &op].into_iter(), Shape::default(), 0, crate::kv::COMMAND_VERSION);
+        let (_, layout) = merge([&op, &op].into_iter(), Shape::default(), 0);
         assert_eq!(divide(Some(&layout), Err(LOST)), [Some(Err(LOST)), Some(Err(LOST))]);
         for outcome in
             [Err(RequestError::NoLeader), Err(RequestError::TooLarge), Ok(failure("OOM"))]

@@ -47,8 +47,7 @@ impl Sequencer {
         let replicas_of = |group: GroupId| {
             view.with_group(group, |it| BTreeSet::from_iter(it.replicas.iter().copied()))
         };
-        let replicas = replicas_of(table.group_of(anchor.slot()))
-            .filter(|_| self.server.supports_extended_begin(view))?;
+        let replicas = replicas_of(table.group_of(anchor.slot()))?;
         let has_reserve = || {
             let absent = view.disconnected_count();
             // A full node refuses the scripts of a whole batch.
@@ -85,9 +84,6 @@ impl Sequencer {
             QueueId::Contended(..) if script.is_some_and(|job| job.slots().len() == 1) => return,
             QueueId::Contended(anchor, _) => Some(anchor),
         };
-        if !self.server.supports_extended_begin(context.view()) {
-            return;
-        }
         let undeclared =
             script.filter(|_| is_contended).into_iter().flat_map(|it| it.undeclared_keys());
         let undeclared =

@@ -156,12 +156,12 @@ impl Sequencer {
 
     /// Starts the batches that are due, and sets the timer.
     fn advance(&mut self, context: &mut ProtocolContext<'_>) {
-        let (now, checks) = (context.unix_micros(), self.server.supports_0_1_1(context.view()));
-        while let Some((id, members)) = self.queues.start(now, checks, Member::is_withdrawn) {
+        let now = context.unix_micros();
+        while let Some((id, members)) = self.queues.start(now, Member::is_withdrawn) {
             self.start_batch(id, members, context);
         }
         let check = self.check_delegations(context);
-        let delay = self.queues.delay(now, checks).into_iter().chain(check).min();
+        let delay = self.queues.delay(now).into_iter().chain(check).min();
         context.wake_after(delay.map_or(Duration::MAX, Duration::from_micros));
     }
 }

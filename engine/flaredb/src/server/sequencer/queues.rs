@@ -47,10 +47,10 @@ enum Wait {
 
 impl<M> Queue<M> {
     /// How much longer the next batch waits. A clock that jumps ends the wait.
-    fn delay(&self, id: QueueId, now: u64, checks: bool) -> u64 {
+    fn delay(&self, id: QueueId, now: u64) -> u64 {
         let (since, limit) = match (self.wait, id) {
             (Wait::Batch(batch), QueueId::Contended(..)) => (batch.started, CONTENDED_DELAY_MAX),
-            _ if !self.shape.is_valid(checks) => return 0,
+            _ if !self.shape.is_valid() => return 0,
             (Wait::Batch(batch), QueueId::Local { has_scripts: true, .. }) => {
                 (batch.started, SCRIPT_DELAY_MAX)
             }
@@ -68,7 +68,7 @@ impl<M> Queue<M> {
     ///
     /// Behind a withdrawn member the newest goes next, because the older ones are about to give up
     /// too. Those ahead of it have outwaited it, and keep their turn.
-    fn take(&mut self, checks: bool, is_withdrawn: impl Fn(&M) -> bool) -> Vec<M> {
+    fn take(&mut self, is_withdrawn: impl Fn(&M) -> bool) -> Vec<M> {
         let (mut members, mut sum, mut is_full) = (Vec::new(), Shape::default(), false);
         let mut waiting = std::mem::take(&mut self.waiting);
         let ahead = waiting.iter().take_while(|(_, member)| !is_withdrawn(member)).count();
@@ -81,7 +81,7 @@ impl<M> Queue<M> {
                 continue;
             }
             let is_of_kind = shape.has_scripts() == sum.has_scripts();
-            is_full |= is_of_kind && !(sum + shape).is_valid(checks);
+            is_full |= is_of_kind && !(sum + shape).is_valid();
             if members.is_empty() || is_of_kind && !is_full {
                 sum = sum + shape;
                 members.push(member);
@@ -125,17 +125,14 @@ impl<M> Queues<M> {
     pub(super) fn start(
         &mut self,
         now: u64,
-        checks: bool,
         is_withdrawn: impl Fn(&M) -> bool,
     ) -> Option<(BatchId, Vec<M>)> {
-        self.queues
-            .retain(|id, queue| !queue.waiting.is_empty() || queue.delay(*id, now, checks) > 0);
-        let (id, queue) =
-            self.queues.iter_mut().find(|(id, queue)| queue.delay(**id, now, checks) == 0)?;
+        self.queues.retain(|id, queue| !queue.waiting.is_empty() || queue.delay(*id, now) > 0);
+        let (id, queue) = self.queues.iter_mut().find(|(id, queue)| queue.delay(**id, now) == 0)?;
         self.last_batch += 1;
         let batch = BatchId { queue: *id, number: self.last_batch, started: now };
         queue.wait = Wait::Batch(batch);
-        Some((batch, queue.take(checks, is_withdrawn)))
+        Some((batch, queue.take(is_withdrawn)))
     }
 
     /// Ends a batch. The next one waits for as many new `members`, but at most for `limit`.
@@ -149,9 +146,9 @@ impl<M> Queues<M> {
     }
 
     /// Returns the time until a batch is due, if any member waits.
-    pub(super) fn delay(&self, now: u64, checks: bool) -> Option<u64> {
+    pub(super) fn delay(&self, now: u64) -> Option<u64> {
         let filled = self.queues.iter().filter(|(_, queue)| !queue.waiting.is_empty());
-        filled.map(|(id, queue)| queue.delay(*id, now, checks)).min()
+        filled.map(|(id, queue)| queue.delay(*id, now)).min()
     }
 }
 
@@ -174,12 +171,12 @@ mod tests {
     fn with_batch_in_flight(id: QueueId) -> (Queues<u8>, BatchId) {
         let mut queues = Queues::new();
         queues.push(id, keys(1), 0);
-        let (batch, _) = queues.start(0, true, |_| false).unwrap();
+        let (batch, _) = queues.start(0, |_| false).unwrap();
         (queues, batch)
     }
 
     fn start(queues: &mut Queues<u8>, now: u64) -> Vec<u8> {
-        queues.start(now, true, |_| false).map(|(_, members)| members).unwrap_or_default()
+        queues.start(now, |_| false).map(|(_, members)| members).unwrap_or_default()
     }
 
     #[test]
@@ -188,7 +185,7 @@ mod tests {
         queues.push(local(1), keys(1), 1);
         queues.push(local(2), keys(1), 2);
         assert_eq!(start(&mut queues, 1), [2]);
-        assert_eq!(queues.delay(1, true), Some(DELAY_MAX - 1));
+        assert_eq!(queues.delay(1), Some(DELAY_MAX - 1));
         assert!(start(&mut queues, DELAY_MAX - 1).is_empty());
         assert_eq!(start(&mut queues, DELAY_MAX), [1]);
         assert!(start(&mut queues, 2 * DELAY_MAX).is_empty() && queues.queues.is_empty());
@@ -209,7 +206,7 @@ mod tests {
         let (mut queues, batch) = with_batch_in_flight(local(1));
         queues.push(local(1), keys(1), 1);
         queues.finish(batch, 1, 100, 30);
-        assert_eq!([110, 130, 0].map(|now| queues.delay(now, true)), [20, 0, 0].map(Some));
+        assert_eq!([110, 130, 0].map(|now| queues.delay(now)), [20, 0, 0].map(Some));
         queues.push(local(1), keys(1), 0);
         assert_eq!(start(&mut queues, 110), [1, 0]);
     }
@@ -223,7 +220,7 @@ mod tests {
             let mut queues = Queues::<u8>::new();
             (1..=7).for_each(|member| queues.push(local(1), keys(1000), member));
             for members in expected {
-                let (batch, taken) = queues.start(0, true, |it| withdrawn.contains(it)).unwrap();
+                let (batch, taken) = queues.start(0, |it| withdrawn.contains(it)).unwrap();
                 assert_eq!(taken, members);
                 queues.finish(batch, 0, 0, 0);
             }
@@ -237,7 +234,7 @@ mod tests {
         let (mut queues, batch) = with_batch_in_flight(id);
         (1..=4).for_each(|n| queues.push(id, if n % 2 == 1 { script } else { keys(1) }, n));
         queues.finish(batch, 0, 1, 0);
-        let (batch, members) = queues.start(1, true, |_| false).unwrap();
+        let (batch, members) = queues.start(1, |_| false).unwrap();
         assert!(members == [1, 3] && start(&mut queues, 2).is_empty());
         queues.finish(batch, 0, 3, 0);
         assert_eq!(start(&mut queues, 3), [2, 4]);

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use engine::{
-    GroupId, GroupSpec, NodeId, Op, Outcome, Protocol, ProtocolContext, RequestError, StateMachine,
-    Ticket,
+    GroupId, GroupSpec, NodeId, Op, Outcome, Protocol, ProtocolContext, RequestError, Ticket,
 };
 use flaredb::Sequencer;
 
@@ -12,7 +11,7 @@ use super::blocking::{entries, replies};
 use super::permits::waits_while_closed;
 use super::resend::{LOST, send};
 use super::two_groups;
-use crate::common::{Client, Host, NODE, OTHER};
+use crate::common::{Client, Host, NODE};
 
 const TRANSFER: &str = "MULTI\r\nINCR foo\r\nINCR bar\r\nEXEC";
 
@@ -85,13 +84,6 @@ fn reads_writes_and_blocks_of_a_pipeline_share_a_transaction() {
     let mut client = send(&mut host, &ROUND.repeat(100));
     assert_eq!(replies(&mut host, &mut client), expected);
     assert!(entries(&host) < 40, "{}", entries(&host));
-
-    // A node without checked entries gets none.
-    let (mut host, _) = two_groups();
-    host.view.note_command_version(OTHER, 5);
-    let mut client = send(&mut host, &ROUND.repeat(100));
-    assert_eq!(replies(&mut host, &mut client), expected);
-    assert!(host.logs.concat().iter().all(|(_, entry)| host.groups[0].command_version(entry) <= 5));
 }
 
 #[test]

@@ -99,12 +99,9 @@ fn a_pop_across_slots_whose_reply_is_too_long_removes_nothing() {
     let (mut host, mut client) = two_groups();
     let element = vec![b'x'; 1 << 20];
     (0..33).for_each(|_| drop(client.raw(&mut host, &[b"RPUSH", b"foo", &element])));
-    for (version, count) in [(14, 32), (13, 12)] {
-        host.view.note_command_version(crate::common::OTHER, version);
-        let reply = client.text(&mut host, &format!("LMPOP 2 bar foo LEFT COUNT {count}"));
-        assert!(reply.contains(&format!("would exceed {count} MiB")), "{reply:.99}");
-        assert_eq!(client.text(&mut host, "LLEN foo"), ":33");
-    }
+    let reply = client.text(&mut host, "LMPOP 2 bar foo LEFT COUNT 32");
+    assert!(reply.contains("would exceed 32 MiB"), "{reply:.99}");
+    assert_eq!(client.text(&mut host, "LLEN foo"), ":33");
 }
 
 #[test]

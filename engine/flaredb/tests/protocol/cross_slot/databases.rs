@@ -1,9 +1,7 @@
 //! Numbered databases, and the state of a connection that CLIENT REPLY sets.
 
-use engine::StateMachine;
-
 use super::values::{expect, standalone};
-use crate::common::{Client, Host, OTHER};
+use crate::common::{Client, Host};
 
 /// The stored form of the key `foo` in database 1. It is a part of the data format.
 const STORED_FOO: &[u8] = b"\xffdb\xfe\0\x80\x81\x80\x40\x4efoo";
@@ -95,31 +93,6 @@ fn no_key_name_reaches_another_database() {
     assert_eq!(client.raw(&mut host, &[b"KEYS", STORED_FOO]), listed);
     expect(&mut host, &mut client, &[("FLARE.STOREDKEYS", ":16"), ("DBSIZE", ":2")]);
     assert_eq!(client.raw(&mut host, &[b"GET", STORED_FOO]), b"$6\r\nsecret\r\n");
-}
-
-#[test]
-fn version_13_is_used_only_once_every_node_has_it() {
-    let (mut host, mut client) = standalone();
-    host.view.note_command_version(OTHER, 12);
-    for line in ["SELECT 1", "MOVE foo 1", "SETBIT foo 1 1", "SORT foo BY *", "FLARE.STOREDKEYS"] {
-        let reply = client.text(&mut host, line);
-        assert!(reply.starts_with("-ERR all nodes must support"), "{line}: {reply}");
-    }
-    expect(
-        &mut host,
-        &mut client,
-        &[("SELECT 0", "OK"), ("HSET foo a 1", ":1"), ("FLUSHDB", "OK")],
-    );
-    for (kv, log) in host.groups.iter().zip(&host.logs) {
-        assert!(log.iter().all(|(_, entry)| kv.command_version(entry) <= 12));
-    }
-    host.view.note_command_version(OTHER, 13);
-    expect(&mut host, &mut client, &[("SELECT 1", "OK"), ("SET foo 1", "OK"), ("SELECT 0", "OK")]);
-
-    // A node that is downgraded later must not turn FLUSHDB into FLUSHALL.
-    host.view.note_command_version(OTHER, 12);
-    client.text(&mut host, "FLUSHDB");
-    assert_eq!(host.groups.iter().flat_map(|kv| kv.export()).count(), 1);
 }
 
 fn send(host: &mut Host, client: &mut Client, lines: &str) -> String {

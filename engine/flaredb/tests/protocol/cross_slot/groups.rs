@@ -1,10 +1,9 @@
 //! Consumer groups: blocked consumers, streams in several groups, limits and upgrades.
 
-use engine::{NodeId, NodeSpec, StateMachine};
 use flaredb::resp::reply::Reply;
 
 use super::blocking::{block, entries, replies, start};
-use crate::common::{Client, Host, OTHER, show};
+use crate::common::{Client, Host, show};
 
 /// `foo` and `bar` each have the group `g`.
 fn with_groups() -> (Host, Client) {
@@ -160,68 +159,4 @@ fn entries_become_idle_while_nothing_is_written() {
     assert_eq!(client.text(&mut host, "XINFO CONSUMERS foo g"), consumers);
     assert_eq!(client.text(&mut host, "XCLAIM foo g d 5001 1 JUSTID"), "[]");
     assert_eq!(client.text(&mut host, "XCLAIM foo g d 5000 1 JUSTID"), "['1-0']");
-}
-
-#[test]
-fn groups_need_every_node_upgraded_and_outlast_an_added_node() {
-    let (mut host, mut client) = start();
-    host.view.note_command_version(OTHER, 11);
-    let refusal = client.text(&mut host, "XGROUP CREATE foo g $ MKSTREAM");
-    assert!(refusal.starts_with("-ERR all nodes must support consumer groups"), "{refusal}");
-    assert_eq!(client.text(&mut host, "XADD foo ACKED MAXLEN 5 1 f v"), "'1-0'");
-    assert_eq!(client.text(&mut host, "XINFO GROUPS foo"), "[]");
-    assert!(host.logs[1].iter().all(|(_, entry)| host.groups[1].command_version(entry) <= 11));
-
-    // At version 12 groups may exist, so a command must not ignore them.
-    host.view.note_command_version(OTHER, 12);
-    for line in ["XGROUP CREATE foo g 0", "XTRIM foo MAXLEN 0 ACKED"] {
-        assert!(client.text(&mut host, line).contains("all nodes must support"), "{line}");
-    }
-
-    host.view.note_command_version(OTHER, 13);
-    assert_eq!(client.text(&mut host, "XGROUP CREATE foo g 0"), "OK");
-    let mut nodes = host.view.nodes().to_vec();
-    nodes.push(NodeSpec { id: NodeId(3), ..nodes[0].clone() });
-    host.view.note_nodes(nodes);
-    assert_eq!(client.text(&mut host, "XTRIM foo MAXLEN 0 ACKED"), ":0");
-    assert_eq!(counts(&client.ask(&mut host, "XREADGROUP GROUP g c STREAMS foo >")), [1]);
-
-    host.view.note_command_version(OTHER, 11);
-    assert!(client.text(&mut host, "XTRIM foo MAXLEN 0 ACKED").contains("all nodes must support"));
-}
-
-/// The digests cover the pages, and the mail in the logs has the probes, the steps and the replies.
-#[test]
-fn the_formats_of_version_12_do_not_change() {
-    let (mut host, mut client) = with_groups();
-    host.view.note_command_version(OTHER, 13);
-    fill(&mut host, &mut client, "foo", 300, 1);
-    let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
-    let logged = Vec::from_iter(host.logs.iter().map(Vec::len));
-    let mut bytes = Vec::new();
-    for (write, command) in (1..).zip([
-        "XREADGROUP GROUP g a\0 COUNT 200 STREAMS foo bar > >",
-        "XREADGROUP GROUP g a\0 COUNT 2 STREAMS foo 5",
-        "XACK foo g 1 2 100",
-        "XCLAIM foo g b 0 3 250 FORCE LASTID 201",
-        "XAUTOCLAIM foo g c 0 150 COUNT 3",
-        "XADD foo ACKED MAXLEN 298 301 f v",
-        "XTRIM foo MINID 5 DELREF",
-        "XDELEX foo ACKED IDS 2 100 101",
-        "XACKDEL foo g IDS 1 101",
-        "XGROUP SETID bar g 7 ENTRIESREAD 0",
-        "XGROUP DELCONSUMER foo g c",
-        "FLARE.XCONSUMER bar g d 5 -1 9-9 4 2",
-    ]) {
-        host.unix_ms += 1;
-        let reply = client.text(&mut host, &format!("FLARE.ONCE {session} {write} 1 {command}"));
-        assert!(!reply.starts_with('-'), "{command}: {reply}");
-        bytes.extend(reply.bytes());
-    }
-    assert!(host.logs[0].iter().any(|(_, entry)| entry[1] == 45), "mail of version 12");
-    for ((kv, log), from) in host.groups.iter().zip(&host.logs).zip(logged) {
-        bytes.extend(log[from..].iter().flat_map(|(_, entry)| entry.to_vec()));
-        bytes.extend(kv.digest().to_le_bytes());
-    }
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x7965_489e);
 }

@@ -37,17 +37,12 @@ fn a_reply_at_the_decision_is_true_of_a_later_commit() {
 }
 
 #[test]
-fn uncertain_or_long_answers_and_older_nodes_wait_for_the_commit() {
+fn uncertain_or_long_answers_wait_for_the_commit() {
     let (mut host, mut client) = two_groups();
     client.text(&mut host, "SETRANGE foo 100000 x");
     for command in ["GET foo", "SPOP {foo}set", "XADD {foo}log * a b", "PEXPIREAT foo 1"] {
         assert!(!run_block(&mut host, &mut client, command, 0).1, "{command}");
     }
-    host.view.note_command_version(OTHER, 13);
-    assert_eq!(
-        run_block(&mut host, &mut client, "INCR foo", 0),
-        ("*2\r\n:5\r\n:1\r\n".to_owned(), false)
-    );
 }
 
 #[test]

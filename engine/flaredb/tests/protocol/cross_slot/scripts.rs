@@ -9,7 +9,7 @@ use bytes::Bytes;
 use engine::{GroupId, Op, StateMachine};
 use flaredb::resp::reply::put_command;
 
-use crate::common::{Client, Host, OTHER, parse_all, settings, show};
+use crate::common::{Client, Host, parse_all, settings, show};
 
 /// A host with a client, and the cost of its last command.
 struct Session {
@@ -355,24 +355,6 @@ fn moves_and_pops_across_groups_share_a_batch_and_copy_only_excerpts() {
     );
     assert!(session.writes == 1 && session.read_bytes < 30_000, "{} bytes", session.read_bytes);
     assert_eq!(session.call("LRANGE b 0 -1"), "['job19999']");
-
-    session.host.view.note_command_version(OTHER, 14);
-    session.client.feed(&session.host, b"RPOPLPUSH a b\r\nRPOPLPUSH a b\r\n");
-    assert_eq!((&*session.finish(), session.writes), ("'job19998' 'job19997'", 1 + 2));
-}
-
-#[test]
-fn a_cluster_with_an_older_node_copies_whole_values() {
-    let mut session = Session::new(2);
-    session.host.view.note_command_version(OTHER, 6);
-    session.fill("RPUSH a", "job#", 2000);
-    assert_eq!(session.eval(TAKE, "a b"), "'job0'");
-    assert_eq!(session.eval(TAKE, "a d"), "'job1'");
-    assert!(session.read_bytes > 8000, "{}", session.read_bytes);
-    assert!(session.eval("return redis.call('keys', '*')", "a").contains("finish the upgrade"));
-    for (kv, log) in session.host.groups.iter().zip(&session.host.logs) {
-        assert!(log.iter().all(|(_, entry)| kv.command_version(entry) <= 6));
-    }
 }
 
 #[test]
@@ -408,8 +390,6 @@ fn commands_in_one_group_copy_no_values() {
     let script = "redis.call('rename', 'a', 'e') redis.call('rename', 'b', 'f') return 1";
     assert_eq!(session.eval(script, "a b"), ":1");
     assert_eq!(session.call("EXISTS a b e f"), ":2");
-    session.host.view.note_command_version(OTHER, 6);
-    assert!(session.call("SINTERCARD 2 e f").contains("exceed 4 MiB"));
 }
 
 /// The mail in the logs has the votes and the replies.

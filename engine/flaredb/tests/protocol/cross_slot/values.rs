@@ -1,11 +1,10 @@
 //! Bits, HyperLogLog, geo, SORT, LCS, MSETEX and the order of hashes: limits and
 //! formats. The differential test compares their replies with Redis.
 
-use crate::common::{Client, Host, OTHER, settings};
+use crate::common::{Client, Host, settings};
 
 pub(super) fn standalone() -> (Host, Client) {
     let mut host = Host::with_scripts(settings(2));
-    host.view.note_command_version(OTHER, 13);
     let client = host.connect_standalone();
     (host, client)
 }
@@ -101,45 +100,4 @@ fn small_hashes_list_their_fields_in_insertion_order() {
     expect(&mut host, &mut client, &[("HKEYS bar", "['z' 'x' 'w' 'y' 'a']")]);
     let usage: usize = client.text(&mut host, "MEMORY USAGE bar")[1..].parse().unwrap();
     assert!(usage < 1000, "{usage} bytes: deleted fields stay in the order");
-}
-
-/// The digests cover the stored bytes, and the mail in the logs has the images.
-#[test]
-fn the_formats_of_version_13_do_not_change() {
-    let (mut host, mut client) = standalone();
-    let many = |word: fn(usize) -> String| Vec::from_iter((0..3000).map(word)).join(" ");
-    let mut bytes = Vec::new();
-    for command in [
-        "SET kept 1",
-        "SELECT 1",
-        "SETBIT foo 70 1",
-        "BITFIELD bar OVERFLOW SAT INCRBY i5 #3 99 SET u9 1 300",
-        "BITOP ONE bits foo bar",
-        "PFADD sparse a b c",
-        &format!("PFADD dense {}", many(|n| n.to_string())),
-        "PFMERGE merged sparse dense",
-        "MSETEX 2 foo 1 bar 2 PX 5000",
-        "GEOADD places 13.36 38.11 a 15.08 37.5 b 2.35 48.85 c",
-        "GEOSEARCHSTORE near places FROMMEMBER a BYBOX 900 900 km STOREDIST",
-        "SORT places ALPHA DESC STORE list",
-        "HSET hash z 1 a 2",
-        "HINCRBYFLOAT hash m 1.5",
-        "RENAME hash {bar}hash",
-        &format!("HSET large {}", many(|n| format!("{n} v"))),
-        "COPY foo foo DB 2",
-        "MOVE bar 2",
-        "SELECT 2",
-        "FLUSHDB",
-    ] {
-        host.unix_ms += 1;
-        let reply = client.text(&mut host, command);
-        assert!(!reply.starts_with('-'), "{command:.40}: {reply}");
-        bytes.extend(reply.bytes());
-    }
-    assert!(host.logs.iter().flatten().any(|(_, entry)| entry[1] == 51), "mail of version 13");
-    for (kv, log) in host.groups.iter().zip(&host.logs) {
-        bytes.extend(log.iter().flat_map(|(_, entry)| entry.to_vec()));
-        bytes.extend(engine::StateMachine::digest(kv).to_le_bytes());
-    }
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x563c_d48b);
 }

@@ -5,7 +5,7 @@ use flaredb::Settings;
 
 use super::two_groups;
 use crate::common::commands::{exec, fill};
-use crate::common::{Host, OTHER, settings};
+use crate::common::{Host, settings};
 
 fn key_counts(host: &Host) -> Vec<u64> {
     host.groups.iter().map(|kv| kv.contents().count() as u64).collect()
@@ -18,39 +18,16 @@ fn a_transaction_over_the_work_limit_has_no_effect() {
     for _ in 0..20 {
         client.raw(&mut host, &[b"RPUSH", b"{foo}list", &[b'x'; 1 << 20]]);
     }
-    client.raw(&mut host, &[b"SET", b"{foo}text", &[b'x'; 1 << 20]]);
     let before = key_counts(&host);
-    // From version 16 on, only the first `SETRANGE` counts as a copy.
-    host.view.note_command_version(OTHER, 15);
-    for (slow, count) in [("LREM {foo}list 0 y", 310), ("SETRANGE {foo}text 0 y", 6200)] {
-        // In one slot, in one group and across groups.
-        for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
-            let commands = [vec![first], vec![slow; count]].concat();
-            let reply = exec(&mut host, &mut client, &commands);
-            assert!(reply.contains("exceeds the limit on work"), "{first}, {slow}: {reply}");
-            assert_eq!(key_counts(&host), before);
-            assert_eq!(client.text(&mut host, "GETRANGE {foo}text 0 0"), "'x'");
-        }
+    // In one slot, in one group and across groups.
+    for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
+        let commands = [vec![first], vec!["LREM {foo}list 0 y"; 310]].concat();
+        let reply = exec(&mut host, &mut client, &commands);
+        assert!(reply.contains("exceeds the limit on work"), "{first}: {reply}");
+        assert_eq!(key_counts(&host), before);
     }
     let commands = [vec!["SET bar 1"], vec!["LREM {foo}list 0 y"; 300]].concat();
     assert!(exec(&mut host, &mut client, &commands).starts_with("[OK :0"));
-}
-
-#[test]
-fn versions_8_and_9_are_written_only_once_every_node_is_upgraded() {
-    let (mut host, mut client) = two_groups();
-    fill(&mut host, &mut client, "SADD foo", "m#", 100_001);
-    for version in [5, 12, 13] {
-        host.view.note_command_version(OTHER, version);
-        host.logs.iter_mut().flatten().for_each(|(_, entry)| entry.clear());
-        let stored = client.text(&mut host, "SUNIONSTORE {foo}copy foo");
-        assert_eq!(stored == ":100001", version == 13, "{stored}");
-        exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK {foo}z 0 1"]);
-        for (kv, log) in host.groups.iter().zip(&host.logs) {
-            let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
-            assert_eq!(needed.max(Some(5)), Some(if version == 13 { 9 } else { 5 }));
-        }
-    }
 }
 
 #[test]
@@ -164,85 +141,6 @@ fn a_read_in_steps_is_refused_when_it_reaches_the_reply_limit() {
 }
 
 #[test]
-fn the_formats_of_version_9_do_not_change() {
-    let (mut host, mut client) = two_groups();
-    host.view.note_command_version(OTHER, 13);
-    exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK foo 0 1"]);
-    assert!(host.logs[1].iter().any(|(_, entry)| entry[1] == 41), "mail of version 9");
-    client.text(&mut host, "ZREMRANGEBYRANK foo 0 1");
-    let (_, entry) = host.logs[1].last().unwrap();
-    assert_eq!(entry[10], 0x82, "earlier versions stop only at an unknown type or command");
-    let bytes = Vec::from_iter(host.logs.concat().into_iter().flat_map(|(_, entry)| entry));
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5552_d5c9);
-}
-
-/// Gives the set commands of a transaction the flag of version 8, which is no longer written.
-fn of_version_8(mut entry: Vec<u8>) -> bytes::Bytes {
-    for at in 0..entry.len() {
-        if let [1, 28 | 33, _, _, _, _, _, _, _, _, kind @ 0x81..=0x82, _, resp @ 2, ..] =
-            &mut entry[at..]
-        {
-            (*kind, *resp) = (*kind - 0x80, 6);
-        }
-    }
-    entry.into()
-}
-
-/// The transactions have a work limit of 1,000. Each command is repeated until it is refused, which
-/// pins the count of its work. The mail in the logs has the trials and the votes.
-#[test]
-fn the_formats_and_work_counts_of_version_8_do_not_change() {
-    let (mut host, mut client) = two_groups();
-    // Version 13 would store the order of the hash.
-    host.view.note_command_version(OTHER, 5);
-    for (command, words) in [
-        ("RPUSH {foo}l", "m#"),
-        ("SADD {foo}s", "m#"),
-        ("ZADD {foo}z", "# m#"),
-        ("HSET {foo}h", "f# v"),
-    ] {
-        fill(&mut host, &mut client, command, words, 3);
-    }
-    client.raw(&mut host, &[b"SET", b"{foo}t", &[b'x'; 6400]]);
-    host.view.note_command_version(OTHER, 13);
-    let (logged, mut bytes) = (Vec::from_iter(host.logs.iter().map(Vec::len)), Vec::new());
-    let mut most_steps = |command: &str| {
-        let is_served = |count: &usize| {
-            let commands = [vec!["LTRIM bar 0 0"], vec![command; *count]].concat();
-            client.send(&mut host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
-            client.feed(&host, b"EXEC\r\n");
-            // After this refusal the node sends the transaction without a session of its own.
-            let (_, _, ticket) = client.requests.pop_front().unwrap();
-            client.settle(&host, ticket, Err(engine::RequestError::TooLarge));
-            let Some((_, Op::Write(entry), _)) = client.requests.front_mut() else { panic!() };
-            let at = entry.windows(4).position(|it| it == [0x80, 0xc2, 0xd7, 0x2f]).unwrap();
-            *entry =
-                of_version_8([&entry[..at], &[0xe8, 0x87, 0x80, 0], &entry[at + 4..]].concat());
-            client.send(&mut host, b"").starts_with(b"*")
-        };
-        (1..).take_while(is_served).count()
-    };
-    let commands = [
-        "LREM {foo}l 0 x",
-        "LRANGE {foo}l 0 -1",
-        "SUNIONSTORE {foo}d {foo}s",
-        "ZINTER 2 {foo}z {foo}s",
-        "ZRANGESTORE {foo}d {foo}z 0 -1",
-        "SSCAN {foo}s 0 MATCH *x",
-        "HSCAN {foo}h 0",
-        "HRANDFIELD {foo}h",
-        "COPY {foo}h {foo}d REPLACE",
-        "SETRANGE {foo}t 0 x",
-    ];
-    assert_eq!(commands.map(&mut most_steps), [126, 35, 4, 5, 6, 14, 13, 20, 5, 11]);
-    assert!(host.logs[1].iter().any(|(_, entry)| entry[1] == 40), "mail of version 8");
-    for (log, from) in host.logs.iter().zip(logged) {
-        log[from..].iter().for_each(|(_, entry)| bytes.extend_from_slice(entry));
-    }
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5806_4052);
-}
-
-#[test]
 fn many_small_changes_to_a_sketch_or_a_long_bitmap_are_within_the_work_limit() {
     let (mut host, mut client) = two_groups();
     client.text(&mut host, "SETBIT bar 8000000 1");
@@ -254,18 +152,14 @@ fn many_small_changes_to_a_sketch_or_a_long_bitmap_are_within_the_work_limit() {
 }
 
 #[test]
-fn the_expiry_changes_of_a_script_on_copies_have_the_work_limit() {
+fn a_script_on_copies_may_change_one_expiry_many_times() {
     let (mut host, mut client) = two_groups();
     host.server.disable_script_time_limits();
     client.text(&mut host, "SETRANGE foo 1000000 x");
     let script =
         b"redis.call('set', KEYS[1], 1) for i = 1, 7000 do redis.call('persist', KEYS[2]) end";
-    for version in [15, 16] {
-        host.view.note_command_version(OTHER, version);
-        let reply = client.raw(&mut host, &[b"EVAL", script, b"2", b"bar", b"foo"]);
-        let is_refused = reply.starts_with(b"-ERR the transaction exceeds the limit on work");
-        assert_eq!((is_refused, reply == b"$-1\r\n"), (version == 15, version == 16));
-    }
+    let reply = client.raw(&mut host, &[b"EVAL", script, b"2", b"bar", b"foo"]);
+    assert_eq!(reply, b"$-1\r\n");
 }
 
 /// Like the test of version 8, with a limit of 10,000, in one slot and across groups.
@@ -313,24 +207,20 @@ fn the_formats_and_work_counts_of_version_14_do_not_change() {
 }
 
 #[test]
-fn many_edits_of_a_long_string_are_applied_once_every_node_has_version_16() {
+fn many_edits_of_a_long_string_are_applied() {
     let mut host = Host::with(Settings { value_bytes_max: 16 << 20, ..settings(2) });
     let mut client = host.connect();
     client.text(&mut host, "SETRANGE foo 14999999 x");
-    for version in [15, 16] {
-        host.view.note_command_version(OTHER, version);
-        for edit in ["APPEND foo y", "SETRANGE foo 7 y", "PEXPIRE foo 100000", "PERSIST foo"] {
-            // In one slot, in one group and across groups.
-            for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
-                let reply = exec(&mut host, &mut client, &[vec![first], vec![edit; 500]].concat());
-                let expected = if version == 15 { "limit on work" } else { "[OK :" };
-                assert!(reply.contains(expected), "{version}, {first}, {edit}: {reply}");
-            }
+    for edit in ["APPEND foo y", "SETRANGE foo 7 y", "PEXPIRE foo 100000", "PERSIST foo"] {
+        // In one slot, in one group and across groups.
+        for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
+            let reply = exec(&mut host, &mut client, &[vec![first], vec![edit; 500]].concat());
+            assert!(reply.contains("[OK :"), "{first}, {edit}: {reply}");
         }
-        for (kv, log) in host.groups.iter().zip(&host.logs) {
-            let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
-            assert_eq!(needed == Some(16), version == 16);
-        }
+    }
+    for (kv, log) in host.groups.iter().zip(&host.logs) {
+        let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
+        assert_eq!(needed, Some(16));
     }
     assert_eq!(client.text(&mut host, "STRLEN foo"), ":15001500");
 }

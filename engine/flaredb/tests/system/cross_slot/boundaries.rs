@@ -3,7 +3,6 @@
 mod connections;
 mod data;
 mod scripts;
-mod upgrade;
 
 use flaredb::Settings;
 use flaredb::resp::reply::Reply;
@@ -181,14 +180,4 @@ fn watched_keys() {
         }
         assert_eq!(exec(&mut host, &mut client, &["SET k 2"]), expected, "{others}, {idle_ms} ms");
     }
-}
-
-#[test]
-fn the_work_of_a_transaction() {
-    let Session(mut host, mut client) = Session::new();
-    // Before version 16, each PERSIST counts as a copy of the value, which is 10,000 units.
-    host.view.note_command_version(crate::common::OTHER, 15);
-    client.text(&mut host, "SETRANGE k 639999 x");
-    assert!(exec(&mut host, &mut client, &["PERSIST k"; 10_000]).starts_with("[:0"));
-    assert!(exec(&mut host, &mut client, &["PERSIST k"; 10_001]).contains("limit on work"));
 }

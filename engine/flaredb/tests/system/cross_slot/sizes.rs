@@ -88,7 +88,7 @@ fn values_keys_and_messages() {
 }
 
 #[test]
-fn an_upgrade_keeps_the_earlier_limits() {
+fn writes_with_the_large_limits_have_command_version_14() {
     let mut session = Session::new(2, 16 * MIB);
     let version_of = |session: &mut Session, command| {
         session.1.text(&mut session.0, command);
@@ -98,11 +98,6 @@ fn an_upgrade_keeps_the_earlier_limits() {
     assert_eq!(version_of(&mut session, "SETBIT a 0 1").0, 14);
     let (version, entry) = version_of(&mut session, "COPY a {a}b");
     assert!(version == 14 && entry.ends_with(b"\x01\x38\0\x68\xe5\xcf\x8b\x01\0\0\0\x01a{a}b"));
-    session.0.view.note_command_version(OTHER, 13);
-    assert_eq!(version_of(&mut session, "SETBIT a 0 1").0, 13);
-    assert_eq!(version_of(&mut session, "COPY a {a}b").0, 0);
-    session.check("SETBIT a # 1", [(24 * MIB, "-ERR"), (24 * MIB - 1, ":0")]);
-    session.check("SETRANGE a # x", [(3 * MIB, "-ERR"), (3 * MIB - 1, ":3145728")]);
 }
 
 /// Restores the first group from a snapshot, and returns the start of each chunk.

@@ -173,6 +173,6 @@ fn a_client_is_evicted_with_replies_to_writes_only_if_it_does_not_read() {
     let mut client = connect(addr);
     client.send(&writes).unwrap();
     wait_for("the client that reads nothing is evicted", || {
-        core_number(addr, "clients_cut_off") == 1
+        core_number(addr, "clients_evicted") == 1
     });
 }

@@ -122,8 +122,8 @@ fn a_link_that_drops_large_packets_counts_as_cut() {
     nodes.wait_until_relayed();
     let of_link =
         |name: &str| nodes.metric(1, &format!("{name}{{core=\"0\",peer=\"2\"}}")).unwrap();
-    wait_for("node 1 has finished the handshake", || of_link("lane_up") == 1);
-    let connects = of_link("lane_ups_total");
+    wait_for("node 1 has finished the handshake", || of_link("peer_up") == 1);
+    let connects = of_link("peer_connects_total");
     thread::sleep(PROBING_TIME);
     wait_for("the node that reaches both leads", || nodes.leaders() == [0, 0, 6]);
     for mut client in [1, 2, 3].map(|node| nodes.connect(node)) {
@@ -132,7 +132,11 @@ fn a_link_that_drops_large_packets_counts_as_cut() {
             assert_eq!(client.call(&["GET", key]).unwrap().text(), value);
         }
     }
-    assert_eq!((of_link("lane_up"), of_link("lane_ups_total")), (1, connects), "the path flaps");
+    assert_eq!(
+        (of_link("peer_up"), of_link("peer_connects_total")),
+        (1, connects),
+        "the path flaps"
+    );
     nodes.heal_without_errors(&hosts);
 }
 

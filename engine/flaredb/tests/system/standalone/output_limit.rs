@@ -134,7 +134,7 @@ fn refusals_evict_a_stalled_reader_so_that_a_retry_is_served() {
     let pop = || last_error(&mut connect(addr), "LPOP list");
     assert_eq!(pop().as_deref(), Some("OVERLOADED"));
     wait_for("a retry is served", || pop().is_none());
-    assert_eq!(core_number(addr, "clients_cut_off"), 1);
+    assert_eq!(core_number(addr, "clients_evicted"), 1);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::{Admin, Result, group_name, unavailable};
 use crate::bounds::HOME;
 use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::router::hosted_group;
-use crate::wire::{self, Entry, Horizons, Query, RESET_FORMAT, ResetHorizons};
+use crate::wire::{self, Entry, Horizons, Query, ResetHorizons};
 
 /// Right clocks never put the log's time this far ahead.
 const TIME_AHEAD_MS_MAX: u64 = 2000;
@@ -59,9 +59,6 @@ impl Admin {
         self.retry(|| {
             if view.with_group(group, |it| it.id) != Some(group) {
                 return Ok(was_ahead);
-            }
-            if agreement.entry_format() < RESET_FORMAT {
-                return Err(unavailable("a node is down or has yet to be upgraded from 0.1.3"));
             }
             let reply = self.request(group, Op::Read(Query::Horizons.encode()))?;
             let seen: Horizons = wire::decode(&reply)

@@ -39,7 +39,7 @@ impl Admin {
                 let is_running = self.is_running(node);
                 match !is_running || held.peek().is_none() || held.any(|it| has_begun(it.id)) {
                     true => Ok(()),
-                    false => Err(unavailable(format!("node {node} does not reply, or runs 0.1.3"))),
+                    false => Err(unavailable(format!("node {node} does not reply"))),
                 }
             })?;
         }
@@ -113,7 +113,7 @@ impl Admin {
             );
             let cause = match self.ask_replica(request) {
                 Ok(_) => return Ok(()),
-                Err(RequestError::UnknownGroup(_)) => "the node has no such replica, or runs 0.1.3",
+                Err(RequestError::UnknownGroup(_)) => "the node has no such replica",
                 Err(RequestError::Refused(_)) => "the node runs without `auto_repair`",
                 Err(RequestError::NoLeader) => "the other voters are no quorum",
                 Err(error) => return Err(unavailable(format!("node {node}: {error}"))),

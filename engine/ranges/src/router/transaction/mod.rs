@@ -44,11 +44,6 @@ pub(super) async fn run(
     if steps.is_empty() {
         return link.complete(Completion::new(Ok(Output::Replies(Vec::new()))));
     }
-    if steps.iter().any(Step::is_command)
-        && let Err(failure) = link.await_format().await
-    {
-        return link.complete(Completion::new(Err(failure.into())));
-    }
     let mut transaction = Transaction::of_steps(&link, steps, id, class);
     if let Some(begun) = begun {
         (transaction.attempt, transaction.began_ms) = begun;
@@ -100,8 +95,8 @@ pub(super) struct Transaction<'a> {
     claims: Claims,
     class: Class,
     receipt: Option<Receipt>,
-    /// Its requests have the form that every release applies, so its commit key is its last.
-    uses_runs: bool,
+    /// It has one key, which is its commit key. Its requests are [`Run`]s.
+    has_one_key: bool,
     is_only_locking: bool,
     /// An error of the service becomes the verdict of the caller's ID.
     records_rejection: bool,
@@ -136,9 +131,9 @@ impl<'a> Transaction<'a> {
     ) -> Self {
         let receipt = id.map(|id| Receipt::of_steps(id, &steps));
         let claims = Claims::of_steps(steps);
-        let uses_runs = claims.len() == 1 || !link.has_claims();
-        let last = claims.last().filter(|_| uses_runs).map(|entry| entry.key().clone());
-        Self { uses_runs, ..Self::of_closure(link, claims, receipt, class, last) }
+        let has_one_key = claims.len() == 1;
+        let last = claims.last().filter(|_| has_one_key).map(|entry| entry.key().clone());
+        Self { has_one_key, ..Self::of_closure(link, claims, receipt, class, last) }
     }
 
     /// Without a `commit_key`, it chooses one.
@@ -157,7 +152,7 @@ impl<'a> Transaction<'a> {
             claims,
             class,
             receipt,
-            uses_runs: false,
+            has_one_key: false,
             is_only_locking: false,
             records_rejection: true,
             was_decided: false,
@@ -266,9 +261,9 @@ impl<'a> Transaction<'a> {
                 }
                 Event::CommitsAt(key) => {
                     Box::pin(self.restart(0)).await?;
-                    // Only a cluster with format 3 binds an ID.
-                    (self.commit_key, self.uses_runs) = (key, false);
+                    (self.commit_key, self.has_one_key) = (key, false);
                 }
+                Event::RangeDown => Box::pin(self.restart(0)).await?,
                 Event::Aborted { horizon_ms } => Box::pin(self.restart(horizon_ms)).await?,
                 Event::Conflict { key, conflict, is_commit } => {
                     Box::pin(self.wait(key, conflict, is_commit)).await?;
@@ -279,12 +274,8 @@ impl<'a> Transaction<'a> {
 
     /// Returns `None` if the claims need locks.
     async fn read_without_log(&mut self) -> Result<Option<Ending>, Error<Bytes>> {
-        if !self.uses_runs {
+        if !self.has_one_key {
             return Box::pin(read::at_one_instant(self.link, &mut self.claims, self.class)).await;
-        }
-        let owner = |key: &Bytes| self.link.shared().table.owner(key);
-        if owner(self.claims[0].key()) != owner(&self.commit_key) {
-            return Ok(None);
         }
         let steps = self.claims.iter().flat_map(|entry| entry.claim.steps()).collect();
         let route = Route { class: self.class, is_logged: false };
@@ -314,16 +305,13 @@ impl<'a> Transaction<'a> {
     /// Before the first lock, waits for the ranges that are known to be down. Their outage would
     /// otherwise spread to the locked keys.
     async fn await_ranges(&self) -> Result<(), Failure> {
-        let is_one_key = self.uses_runs && self.claims.len() == 1;
-        if is_one_key || self.holds_locks() || self.waiter.is_some() {
+        if self.has_one_key || self.holds_locks() || self.waiter.is_some() {
             return Ok(());
         }
         let others = [Some(&self.commit_key), self.receipt.as_ref().map(|receipt| &receipt.key)];
         for key in self.claims.iter().map(|entry| entry.key()).chain(others.into_iter().flatten()) {
             if self.link.shared().table.is_down(key) {
-                let range = KeyRange::new(key.clone(), Some(key.clone()));
-                let probe = Request::Scan { range, query: Bytes::new(), limit: 0 };
-                Box::pin(self.link.call(Route::UNLOGGED, probe)).await?;
+                Box::pin(self.link.call(Route::UNLOGGED, Request::ping(key.clone()))).await?;
             }
         }
         Ok(())
@@ -361,10 +349,7 @@ impl<'a> Transaction<'a> {
             self.release(index + 1).await?;
         }
         // Commits and shared locks do not exclude each other for long, so they need no line.
-        let joins_line = match self.uses_runs {
-            true => index + 1 < self.claims.len(),
-            false => !is_commit && self.claims[index].claim.mode == Mode::Exclusive,
-        };
+        let joins_line = !is_commit && self.claims[index].claim.mode == Mode::Exclusive;
         let has_waited = joins_line && waiter.await_turn().await?;
         if !has_waited && !has_higher_locks {
             let actions = self.claims[index..].iter().flat_map(|entry| &entry.claim.actions);

@@ -19,7 +19,9 @@ pub(super) enum Event {
         conflict: Conflict,
         is_commit: bool,
     },
-    /// The attempt cannot commit, or one of its ranges is down.
+    /// One of the attempt's ranges is down.
+    RangeDown,
+    /// The attempt cannot commit.
     Aborted {
         horizon_ms: u64,
     },
@@ -36,7 +38,7 @@ impl Event {
         match self {
             Self::Progress => 0,
             Self::Conflict { .. } => 1,
-            Self::Aborted { .. } => 2,
+            Self::RangeDown | Self::Aborted { .. } => 2,
             Self::Rejected(_) => 3,
             Self::CommitsAt(_) => 4,
             Self::Ended(_) => 5,
@@ -65,7 +67,7 @@ impl Transaction<'_> {
         let gives_up = self.holds_locks() || calls.len() > 1;
         let is_down = |key: &Bytes| self.link.shared().table.is_down(key);
         if self.holds_locks() && requests.iter().filter_map(Request::key).any(is_down) {
-            return Ok(Event::Aborted { horizon_ms: 0 });
+            return Ok(Event::RangeDown);
         }
         // With one call for its locks and one for its commit, a heartbeat would not arrive earlier.
         if calls.len() > 1 || self.is_only_locking || self.holds_locks() && !calls[0].is_commit {
@@ -99,10 +101,8 @@ impl Transaction<'_> {
     }
 
     fn start_heartbeats(&mut self) {
-        if !self.uses_runs {
-            let start = || Heartbeat::start(self.link, self.attempt, self.commit_key.clone());
-            self.heartbeat.get_or_insert_with(start);
-        }
+        let start = || Heartbeat::start(self.link, self.attempt, self.commit_key.clone());
+        self.heartbeat.get_or_insert_with(start);
     }
 
     /// Returns no call if the transaction has locked all that it was to lock.
@@ -117,7 +117,7 @@ impl Transaction<'_> {
         let open = (0..claims.len()).filter(|index| claims[*index].state != State::Locked);
         let (deferred, others): (Vec<_>, Vec<_>) = open.partition(|it| defers && is_at_commit(it));
         let mut groups = claims.by_range(&others, table);
-        if self.uses_runs || self.waiter.is_some() || self.parallel_rounds == 0 {
+        if self.waiter.is_some() || self.parallel_rounds == 0 {
             groups.truncate(1);
         }
         let calls = groups.into_iter().map(|claims| Call { claims, is_commit: false });
@@ -134,15 +134,10 @@ impl Transaction<'_> {
         let (attempt, commit_key) = (self.attempt, self.commit_key.clone());
         let entries = call.claims.iter().map(|index| &self.claims[*index]);
         let receipt = self.receipt.as_ref().filter(|_| call.is_commit);
-        let request = if self.uses_runs {
-            let earlier = || self.claims.replies().into_iter().flatten().collect();
-            Request::Run(Run {
-                attempt,
-                steps: entries.flat_map(|entry| entry.claim.steps()).collect(),
-                last_key: (!call.is_commit).then_some(commit_key),
-                holds_locks: self.holds_locks(),
-                receipt: receipt.map(|receipt| (receipt.id, earlier())),
-            })
+        let request = if self.has_one_key {
+            let steps = entries.flat_map(|entry| entry.claim.steps()).collect();
+            let receipt = receipt.map(|receipt| (receipt.id, Vec::new()));
+            Request::Run(Run { receipt, ..Run::alone(attempt, steps) })
         } else {
             let receipt = receipt.map(|receipt| match &receipt.stored {
                 Stored::Replies => (receipt.id, Some(Ok(self.claims.replies()))),
@@ -161,7 +156,7 @@ impl Transaction<'_> {
         let response = match answer {
             Ok(Some(Response::Straddles)) => return Ok(Event::Progress),
             Ok(Some(response)) => response,
-            Ok(None) => return Ok(Event::Aborted { horizon_ms: 0 }),
+            Ok(None) => return Ok(Event::RangeDown),
             Err(failure) => return self.record_failure(call, failure),
         };
         // The range has cancelled the reservations of these claims.
@@ -177,13 +172,12 @@ impl Transaction<'_> {
             Response::Claimed { count, replies, conflict } => {
                 self.record_locks(call, count, replies, conflict)
             }
-            Response::Locked { replies, conflict } => {
-                let sizes = call.claims.iter().map(|it| self.claims[*it].claim.actions.len());
-                let ends = sizes.scan(0, |sum, size| Some(*sum + size).inspect(|it| *sum = *it));
-                let count = ends.take_while(|end| *end <= replies.len()).count();
-                let key = call.claims.get(count).map(|index| self.claims[*index].key().clone());
-                self.record_locks(call, count, replies, key.zip(conflict))
-            }
+            Response::Locked { conflict, .. } => self.record_locks(
+                call,
+                0,
+                Vec::new(),
+                conflict.map(|it| (self.commit_key.clone(), it)),
+            ),
             Response::Stale(key) => Event::Ended(Ending::Stale(key)),
             Response::Aborted { horizon_ms } => Event::Aborted { horizon_ms },
             Response::CommitsAt(key) => {

@@ -33,15 +33,6 @@ fn has_session(client: usize) -> bool {
     client % 4 < 2
 }
 
-/// Whether a restarted node has refused the request, because it has not heard from all others.
-fn lacks_versions(reply: &Reply) -> bool {
-    match reply {
-        Reply::Error(text) => String::from_utf8_lossy(text).contains("its version is unknown"),
-        Reply::Array(steps) => !steps.is_empty() && steps.iter().all(lacks_versions),
-        _ => false,
-    }
-}
-
 /// Whether an error is one that the request may get because a group does or does not exist.
 fn is_expected(verb: &Verb, reply: &Reply) -> bool {
     let Reply::Error(text) = reply else { return false };
@@ -190,7 +181,6 @@ impl Cluster {
         let commands = self.reshard.collections.objects[request.object].commands(request).len();
         for (place, (at, reply)) in replies.iter().enumerate() {
             let status = match reply {
-                _ if lacks_versions(reply) => Status::Refused(None),
                 _ if is_expected(&request.verb, reply) => Status::Done(*at, Reply::Nil),
                 _ => Status::of(*at, reply),
             };
@@ -224,9 +214,6 @@ impl Cluster {
         let mut pause = if is_hurried { 4 * commit_time } else { IDLE_PAUSE };
         let is_repeatable = has_session(client) || pending.operation.request.verb.is_idempotent();
         state.counts.add_if(matches!(status, Status::Unknown), Count::Uncertain);
-        // An EXEC whose steps all failed has used up its number in the session.
-        let has_failed = |reply: &Reply| matches!(reply, Reply::Array(_)) && lacks_versions(reply);
-        state.clients[client].write += u64::from(replies.iter().any(|(_, r)| has_failed(r)));
         match status {
             Status::Done(at, reply) => self.record_collection_reply(pending, at, &reply),
             Status::Unknown | Status::Unexpected if !is_repeatable => {

@@ -63,18 +63,18 @@ impl Connection {
         let mut input_max = INPUT_BYTES_MAX + grant.bytes;
         if awaits_wakeup {
             // They cannot wait in the socket, because the end of stream would wait behind them.
-            input_max = input_max.max(limits.client_input_bytes() / 2);
+            input_max = input_max.max(limits.client_input_bytes / 2);
             sockets.set_extra_input(self.socket, input_max - INPUT_BYTES_MAX);
         }
         let too_long = !grant.is_pending && input.len() >= input_max;
         let over_budget = input.len() > INPUT_BYTES_FREE
             && grant.bytes == 0
-            && unreserved > limits.client_input_bytes();
+            && unreserved > limits.client_input_bytes;
         let input_exceeded = partial && (too_long || over_budget);
         let output_exceeded = self.overflows_shard_output(earlier_output, shared)
             || self.must_evict_for_output(now, shared);
         if (input_exceeded || output_exceeded) && !self.closing {
-            shared.metrics.clients_evicted().add(1);
+            shared.metrics.clients_evicted.add(1);
             let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };
             tracing::warn!(peer = %self.peer, reason, "client evicted: buffer limit exceeded");
         }

@@ -116,7 +116,7 @@ impl Connection {
         shared: &mut Shared,
         sockets: &mut Sockets,
     ) {
-        shared.metrics.clients_evicted().add(1);
+        shared.metrics.clients_evicted.add(1);
         tracing::warn!(peer = %self.peer, "client evicted: its large request has stalled");
         self.end_reservation(shared);
         self.disconnect(sockets);

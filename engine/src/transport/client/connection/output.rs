@@ -16,7 +16,7 @@ impl Connection {
     pub(super) fn overflows_shard_output(&self, earlier: usize, shared: &Shared) -> bool {
         self.output_bytes.saturating_sub(earlier) > shared.limits.connection_output_bytes
             && self.owes_write
-            && shared.output_bytes - self.output_bytes > shared.limits.client_output_bytes()
+            && shared.output_bytes - self.output_bytes > shared.limits.client_output_bytes
     }
 
     /// Applies the output limits. While a write's reply or a large value is owed, they pause the
@@ -27,9 +27,9 @@ impl Connection {
         let limits = &shared.limits;
         let is_behind = self.output_bytes > limits.connection_output_bytes;
         let is_over = self.output_bytes > limits.connection_output_bytes_max
-            || is_behind && shared.client_output_bytes() > limits.client_output_bytes();
+            || is_behind && shared.client_output_bytes() > limits.client_output_bytes;
         let has_large_reply = || {
-            shared.client_output_bytes() / 4 <= limits.client_output_bytes()
+            shared.client_output_bytes() / 4 <= limits.client_output_bytes
                 && self.protocol.has_large_reply()
         };
         let must_keep_reading = match is_over {

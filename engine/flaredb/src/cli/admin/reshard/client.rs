@@ -236,26 +236,6 @@ impl<'a> Client<'a> {
         let reply = self.cluster.command(node, &[b"INFO", b"memory"]).ok()?;
         Memory::parse(std::str::from_utf8(reply.as_bytes()?).ok()?)
     }
-
-    /// Checks that every node supports handoffs. A node that has just restarted may not have seen
-    /// its peers yet, so one confirmation is enough.
-    pub(super) fn check_upgraded(&mut self) -> Result<(), ReshardError> {
-        let (mut confirmed, mut reason) = (false, None);
-        for node in self.reachable() {
-            match self.ask_node(node, &["UPGRADED"]) {
-                Ok(_) => confirmed = true,
-                Err(AskError::Refused(text)) if text.contains("unknown subcommand") => {
-                    let reason = format!("node {node} runs an older version; upgrade it first");
-                    return Err(ReshardError::NotUpgraded(reason));
-                }
-                Err(error) => reason = reason.or(Some(without_code(&error.to_string()))),
-            }
-        }
-        if confirmed {
-            return Ok(());
-        }
-        Err(ReshardError::NotUpgraded(reason.unwrap_or_else(|| "no node is reachable".into())))
-    }
 }
 
 fn reachable_in(seen: &BTreeMap<GroupId, Seen>) -> VecDeque<NodeId> {

@@ -29,8 +29,6 @@ pub(in crate::cli::admin) enum ReshardError {
          other than the first, or omit --slot"
     )]
     SplitPoint { group: u64, slot: u16, owned: SlotSet },
-    #[error("cannot reshard until every node is upgraded: {0}")]
-    NotUpgraded(String),
     #[error(
         "not enough memory on node {node}: it uses {used} of {limit} bytes and needs {needed} \
          more, because the source keeps its copy until the handoff ends; raise the limit \
@@ -99,9 +97,7 @@ pub(in crate::cli::admin) enum ReshardError {
          their initial slots again; use a number above {initial}"
     )]
     InitialNumber { group: u64, initial: u64 },
-    #[error("cannot add node {0}: slots have moved and its version is too old; upgrade it first")]
-    OldNode(NodeId),
-    #[error("cannot add node {0}: every reachable member runs a newer version; upgrade it first")]
+    #[error("cannot add node {0}: it runs an earlier release; upgrade it first")]
     OlderThanCluster(NodeId),
 }
 

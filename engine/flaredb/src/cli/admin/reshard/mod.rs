@@ -60,10 +60,7 @@ impl<'a> Resharder<'a> {
         }
         let to = self.client.group(into)?;
         let source = match self.client.group(from) {
-            Ok(group) => {
-                self.client.check_upgraded()?;
-                self.client.ownership_if_exists(group)?
-            }
+            Ok(group) => self.client.ownership_if_exists(group)?,
             Err(_) if self.was_merged(from) => None,
             Err(error) => return Err(error.into()),
         };
@@ -101,7 +98,6 @@ impl<'a> Resharder<'a> {
         dry_run: bool,
     ) -> ReshardResult {
         let to = self.client.group(number)?;
-        self.client.check_upgraded()?;
         let job =
             |source: &Ownership| Job { from: GroupId(source.group), to, range, retire: false };
         let sources = self.owners(range)?.into_iter().filter(|owner| owner.group != to.0);
@@ -200,10 +196,6 @@ impl<'a> Resharder<'a> {
     /// Cancels the job of group `number`. Slots that it has already released stay moved.
     pub(super) fn cancel(&mut self, number: u64) -> ReshardResult {
         let group = self.client.group(number)?;
-        // A node of unknown version must not prevent a cancellation.
-        if self.client.try_ownership(group).is_none() {
-            self.client.check_upgraded()?;
-        }
         let source = self.client.ownership(group)?;
         let Some(outgoing) = &source.outgoing else { return Err(ReshardError::NoHandoff(number)) };
         let (to, range) = (GroupId(outgoing.to), outgoing.range);
@@ -239,7 +231,6 @@ impl<'a> Resharder<'a> {
     /// Gives slots that have lost their owner to group `number`, without any keys.
     pub(super) fn assign(&mut self, range: SlotRange, number: u64, yes: bool) -> ReshardResult {
         let to = self.client.group(number)?;
-        self.client.check_upgraded()?;
         if let Some(node) = self.client.unreachable().first() {
             return Err(ReshardError::OwnerUnknown(*node));
         }

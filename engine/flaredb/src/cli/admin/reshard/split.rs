@@ -25,7 +25,6 @@ impl Resharder<'_> {
         dry_run: bool,
     ) -> ReshardResult {
         let from = self.client.group(number)?;
-        self.client.check_upgraded()?;
         let source = self.client.ownership(from)?;
         if let Some((job, slots)) = self.split_in_progress(&source, slot)? {
             println!("group {number}: already splitting into group {}", job.to.number());

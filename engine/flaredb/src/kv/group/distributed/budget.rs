@@ -93,8 +93,8 @@ impl Plan<'_> {
 
     /// The reply that the transaction would have, if the replies to [`Plan::size_queries`] show
     /// that it would fetch too much.
-    pub(crate) fn refusal_of_sizes(replies: &[Bytes], is_large: bool) -> Option<Bytes> {
-        let limits = if is_large { Limits::LARGE } else { Limits::PLAIN };
+    pub(crate) fn refusal_of_sizes(replies: &[Bytes]) -> Option<Bytes> {
+        let limits = Limits::LARGE;
         let bytes: usize = replies.iter().filter_map(|reply| reported_size(reply)).sum();
         (bytes > limits.fetched_bytes + FRAMING_BYTES)
             .then(|| failure(limits.errors.fetched_too_much))

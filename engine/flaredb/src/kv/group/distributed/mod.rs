@@ -32,7 +32,7 @@ mod trial;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use engine::{Admission, GroupId, LogId, Op, RestoreError, Scope, TransactionStats, Transactions};
@@ -97,7 +97,6 @@ pub(super) fn logged_read(query: &[u8], stamp: u64) -> Bytes {
 pub(crate) struct TransactionTotals {
     /// Open transactions, blocked transactions and locked keys.
     sums: [AtomicU64; 3],
-    is_used: AtomicBool,
 }
 
 impl TransactionTotals {
@@ -106,11 +105,6 @@ impl TransactionTotals {
         [stats.open, stats.blocked, stats.locked_keys] =
             self.sums.each_ref().map(|n| n.load(Relaxed));
         stats
-    }
-
-    /// Whether a local replica has applied a transaction, so that every node must support them.
-    pub(crate) fn is_used(&self) -> bool {
-        self.is_used.load(Relaxed)
     }
 }
 
@@ -412,9 +406,6 @@ impl Kv {
 
     pub(super) fn publish_transactions(&mut self, stats: TransactionStats) {
         let Some(totals) = self.node.as_ref().map(|node| node.transactions()) else { return };
-        if !totals.is_used() {
-            totals.is_used.store(true, Relaxed);
-        }
         let numbers = |stats: TransactionStats| [stats.open, stats.blocked, stats.locked_keys];
         let old = numbers(std::mem::replace(&mut self.published, stats));
         for ((sum, new), old) in totals.sums.iter().zip(numbers(stats)).zip(old) {

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::kv::format::answer::{bulk, error, status};
 use crate::kv::format::codec::{self, Operand, Reader, put_value, start};
 use crate::kv::format::handoff_message::Failure;
-use crate::kv::format::versions::{BOUNDED_JOB_VERSION, COMBINED_VERSION, HANDOFF_VERSION};
 use crate::kv::format::{entry, hash, query};
 use crate::kv::group::Kv;
 use crate::register::Register;
@@ -66,35 +65,36 @@ impl Control {
     /// The default batch size. Two batches fit in one mailbox packet.
     pub const BATCH_BYTES: u32 = 120 << 10;
 
-    /// Encodes the log entry of command version 2.
+    /// Encodes the log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_for(HANDOFF_VERSION)
+        match self.command() {
+            Command::Start(job) => encode(entry::COMBINED_JOB, &job),
+            command => encode(entry::CONTROL, &command),
+        }
     }
 
-    /// Encodes the log entry for a cluster whose nodes all have this command version.
+    /// Encodes the entry that a log of an earlier command version may hold.
     ///
     /// From version 6, a job leaves out the slots that the group starts to receive after it.
-    /// Before, two opposite jobs can pass the same slots back and forth until one is cancelled.
     /// From version 10, a job moves all its partitions in one handoff.
-    #[must_use]
-    pub fn encode_for(&self, command_version: u8) -> Bytes {
-        let command = match *self {
+    #[cfg(test)]
+    pub(super) fn encode_for(&self, command_version: u8) -> Bytes {
+        match (self.command(), command_version) {
+            (Command::Start(job), 6..10) => encode(entry::BOUNDED_JOB, &job),
+            (command, ..6) => encode(entry::CONTROL, &command),
+            _ => self.encode(),
+        }
+    }
+
+    fn command(&self) -> Command {
+        match *self {
             Self::Start { to, range, retire, batch_bytes } => {
                 Command::Start(Job { to: to.0, range, retire, batch_bytes })
             }
             Self::Cancel => Command::Cancel,
             Self::Adopt { range, epoch } => Command::Adopt { range, epoch },
             Self::PeerDestroyed(peer) => Command::PeerDestroyed(peer.0),
-        };
-        match command {
-            Command::Start(job) if command_version >= COMBINED_VERSION => {
-                encode(entry::COMBINED_JOB, &job)
-            }
-            Command::Start(job) if command_version >= BOUNDED_JOB_VERSION => {
-                encode(entry::BOUNDED_JOB, &job)
-            }
-            command => encode(entry::CONTROL, &command),
         }
     }
 }

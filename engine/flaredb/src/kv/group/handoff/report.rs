@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -183,12 +182,7 @@ pub(crate) struct NodeOwnership {
     /// The replicas that are busy with a handoff or retired, by group number.
     active: Mutex<BTreeMap<u64, Active>>,
     transactions: TransactionTotals,
-    /// A local replica holds or has held a collection.
-    has_collections: AtomicBool,
-    /// A command version that all nodes had at the last check.
-    common_version: AtomicU8,
-    /// The node's shard count, while it has little other work and all nodes support the wide window
-    /// of a handoff.
+    /// The node's shard count, while it has little other work.
     idle_shards: Mutex<Option<usize>>,
     waiters: Arc<Waiters>,
     pub(crate) exchange: crate::register::Exchange,
@@ -206,8 +200,6 @@ impl NodeOwnership {
             table: CacheAligned(SlotTable::new(initial)),
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
-            has_collections: AtomicBool::new(false),
-            common_version: AtomicU8::new(0),
             idle_shards: Mutex::default(),
             waiters: Arc::default(),
             exchange: Default::default(),
@@ -242,14 +234,6 @@ impl NodeOwnership {
         others.map(|(_, other)| other.mail_bytes).sum::<usize>() < bytes_max
     }
 
-    pub(in crate::kv) fn common_version(&self) -> u8 {
-        self.common_version.load(Relaxed)
-    }
-
-    pub(crate) fn set_common_version(&self, version: u8) {
-        self.common_version.store(version, Relaxed);
-    }
-
     /// Allows wide handoffs on a node with this many shards, or none.
     pub(crate) fn allow_wide_handoffs(&self, shards: Option<usize>) {
         *lock(&self.idle_shards) = shards;
@@ -268,14 +252,6 @@ impl NodeOwnership {
     /// Returns the bytes per second of the handoff from `group`.
     pub(crate) fn copy_rate(&self, group: GroupId) -> u64 {
         lock(&self.active).get(&group.number()).map_or(0, |it| it.copy_rate.bytes_per_second())
-    }
-
-    pub(crate) fn has_collections(&self) -> bool {
-        self.has_collections.load(Relaxed)
-    }
-
-    pub(in crate::kv) fn note_collections(&self) {
-        self.has_collections.store(true, Relaxed);
     }
 
     pub(crate) fn active(&self) -> Vec<Ownership> {

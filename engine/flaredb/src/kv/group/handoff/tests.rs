@@ -20,7 +20,6 @@ use engine::{ApplyBatch, Entry, GroupId, LogId, Op, Replies, StateMachine};
 
 use super::Control;
 use crate::kv::format::entry::{HashSet, Life, Presence, SetAnswer, Step, hash_set, transaction};
-use crate::kv::format::versions::COMMAND_VERSION;
 use crate::kv::format::{Answer, Query, Write, codec, hash};
 use crate::kv::group::distributed::Plan;
 use crate::kv::group::{Kv, routing};
@@ -86,7 +85,7 @@ impl Cluster {
 
     /// Returns the error, or an empty string.
     fn control(&mut self, group: u64, control: Control) -> String {
-        match Answer::decode(&self.apply(group, &control.encode_for(COMMAND_VERSION))) {
+        match Answer::decode(&self.apply(group, &control.encode())) {
             Some(Answer::Error(text)) => String::from_utf8_lossy(text).into_owned(),
             Some(Answer::Status(b"OK")) => String::new(),
             other => panic!("{other:?}"),
@@ -154,8 +153,8 @@ fn released_slots_are_refused_hidden_from_counts_and_swept() {
     let kept = cluster.group(1).contents().count();
     let size = read(cluster.group(1), &Query::Size.encode(2));
     assert_eq!(Answer::decode(&size), Some(Answer::Integer(kept as i64)));
-    assert_eq!(cluster.group(1).contents_in(&SlotRange::ALL.into()).count(), 500);
-    assert_eq!(cluster.group(2).contents_in(&SlotRange::ALL.into()).count(), 0);
+    assert_eq!(cluster.group(1).export_in(&SlotRange::ALL.into()).count(), 500);
+    assert_eq!(cluster.group(2).export_in(&SlotRange::ALL.into()).count(), 0);
     assert!(cluster.control(1, Control::Cancel).contains("can no longer be cancelled"));
 
     cluster.settle();

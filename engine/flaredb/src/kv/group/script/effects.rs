@@ -39,8 +39,6 @@ pub(super) struct Effects {
     pub(super) checks: Option<Checks>,
     /// The request ran on copies.
     pub(super) is_copy: bool,
-    /// The command version that every node has, if the request ran on copies.
-    pub(super) command_version: u8,
     /// The bytes of the entry that are left for checks.
     pub(super) room: usize,
     /// The size of the answers to the writes.
@@ -70,7 +68,7 @@ impl Effects {
         let work_max = work_limit(request.envelope().inner_bytes()).filter(|_| self.is_copy);
         // Nor has that of changing the expiry of a string, whose excerpt has no value.
         let is_unmeasured = || self.checks.is_some() && has_many_expiries(&self.writes);
-        let limit = || WorkLimit::v1(TRANSACTION_WORK_MAX).for_entry(&entry, self.command_version);
+        let limit = || WorkLimit::v1(TRANSACTION_WORK_MAX).for_entry(&entry);
         let work_max = work_max.or_else(|| is_unmeasured().then(limit));
         let entry = work_max.map(|work_max| metered(&entry, work_max)).unwrap_or(entry);
         let once = request.envelope().once();

@@ -15,7 +15,6 @@ use super::{KeyLimit, Runner};
 use crate::kv::format::codec::header;
 use crate::kv::format::copy_flags::CopyFlags;
 use crate::kv::format::entry::UNSTAGED_BYTES_MAX;
-use crate::kv::format::versions::LARGE_VERSION;
 use crate::kv::group::Kv;
 use crate::kv::group::distributed::{BeginOptions, Plan};
 use crate::kv::group::resend::aborting;
@@ -115,12 +114,9 @@ impl Kv {
             return None;
         };
         let partition = speculation.enter(&mut self.partitions, index, stamp);
-        let is_upgraded =
-            self.script_runner.as_ref().is_some_and(|it| it.is_upgraded(batch.view()));
         let slot = slot_of(first_key);
-        let scope = if is_upgraded { Scope::Partition(slot) } else { Scope::Slot(slot) };
         let bytes_max = request.effects_bytes_max().min(batch.command_bytes_max());
-        let mut store = Store::new(partition, scope, bytes_max);
+        let mut store = Store::new(partition, Scope::Partition(slot), bytes_max);
         store.locate_at(first_key);
         let mut verdict = match &self.script_runner {
             Some(runner) => store.evaluate(request, &**runner, batch.view()),
@@ -170,13 +166,11 @@ impl Kv {
         let routes = Vec::from_iter(slots.iter().map(|slot| (*slot, self.group)));
         let fetches = Plan::new(&op, &routes).is_none_or(|plan| plan.fetches());
         let is_exact = !fetches && !slots.iter().any(|slot| self.is_closing(*slot));
-        let version = batch.view().lowest_peer_command_version();
-        // A leader refuses a large entry if a member lacks that version.
-        let is_large = fetches && version >= LARGE_VERSION || op.bytes() > UNSTAGED_BYTES_MAX;
+        let is_large = fetches || op.bytes() > UNSTAGED_BYTES_MAX;
         let options = is_large.then(|| BeginOptions { is_large, ..BeginOptions::default() });
         let mut entry = Plan::begin(options.as_ref(), &op, &routes, batch.unix_ms());
         if fetches {
-            entry = CopyFlags::new(version, true).append(&entry);
+            entry = CopyFlags::new(true).append(&entry);
         }
         if entry.len() <= batch.command_bytes_max() {
             Ok((entry, is_exact))

@@ -57,11 +57,6 @@ pub(crate) trait Runner: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindS
     fn is_full(&self, _view: &NodeView, _slots: &mut dyn Iterator<Item = u16>) -> bool {
         false
     }
-
-    /// Returns whether no node is known to lack command version 7.
-    fn is_upgraded(&self, _view: &NodeView) -> bool {
-        true
-    }
 }
 
 /// The inputs that the scripts of one request share.

@@ -8,25 +8,18 @@ use engine::NodeView;
 
 use super::effects::{Effects, Versions};
 use super::needs::{Needs, Parts};
-use super::replay::dated_fields;
 use super::request::Request;
 use super::short_reads::{LongString, ShortAnswers};
 use super::store::{Scope, Store};
 use super::{Guesses, Runner};
+use crate::kv::format::Answer;
 use crate::kv::format::entry::{self, Step};
-use crate::kv::format::query::{self, LifeUnit};
-use crate::kv::format::{Answer, Query, Write};
+use crate::kv::format::query::{self};
 use crate::kv::partition::Partition;
 use crate::kv::partition::excerpt::{EXCERPT_BYTES_MAX, Excerpt};
 use crate::kv::partition::image::SplitImage;
-use crate::kv::partition::request::{Envelope, Mutation};
-use crate::kv::partition::transaction::restored;
 use crate::kv::partition::verdict::Verdict;
 
-/// The size of all DUMP payloads.
-const COPIED_BYTES_MAX: usize = 4 << 20;
-/// The elements, scores, field names and values of all copies.
-const COPIED_WORDS_MAX: usize = 50_000;
 /// The hash fields of all excerpts, each of which takes time to store.
 const COPIED_FIELDS_MAX: usize = 1_000_000;
 
@@ -36,7 +29,7 @@ pub(crate) struct Scratch {
     partition: Partition,
     versions: Versions,
     /// Set if the copies are excerpts.
-    parts: Option<Parts>,
+    parts: Parts,
     numbers_messages: bool,
     ignored_locks: bool,
 }
@@ -112,72 +105,7 @@ impl Scratch {
                 parts.add_long_string(key, LongString::new(omitted, short));
             }
         }
-        Some(Self {
-            partition,
-            versions,
-            parts: Some(parts),
-            numbers_messages: false,
-            ignored_locks: false,
-        })
-    }
-
-    /// Encodes the transaction that reads the whole values of `keys`.
-    pub(crate) fn read_dumps(keys: &[Vec<u8>], stamp: u64) -> Bytes {
-        let steps = keys.iter().flat_map(|key| {
-            let unit = LifeUnit { millis: true, absolute: true };
-            let version = query::versions(stamp, [&key[..]].into_iter());
-            [version, Query::Life { key, unit }.encode(stamp), Query::Dump(key).encode(stamp)]
-        });
-        transaction_of(steps, stamp)
-    }
-
-    /// Like [`Scratch::load`], for [`Scratch::read_dumps`]. `restore` encodes the RESTORE of a key,
-    /// its expiry time or 0, and its payload.
-    pub(crate) fn load_dumps(
-        keys: &[Vec<u8>],
-        reply: &[u8],
-        unix_ms: u64,
-        mut restore: impl FnMut(&[u8], i64, &[u8]) -> Option<Bytes>,
-    ) -> Option<Self> {
-        let (mut versions, mut values, mut now) = (Versions::new(), Vec::new(), unix_ms);
-        let mut answers = answers_of(reply).map(|answer| Answer::decode(answer?));
-        for key in keys {
-            versions.insert(key.clone(), version_of(answers.next()??)?);
-            let Answer::Integer(expiry) = answers.next()?? else { return None };
-            match answers.next()?? {
-                Answer::Nil => {}
-                Answer::Bulk(payload) => values.push((key, expiry.max(0), payload)),
-                _ => return None,
-            }
-            now = before(now, u64::try_from(expiry).ok());
-        }
-        if values.iter().map(|(.., payload)| payload.len()).sum::<usize>() > COPIED_BYTES_MAX {
-            return None;
-        }
-        // Building the collections takes time in proportion to their elements.
-        let (mut writes, mut words) = (Vec::new(), 0);
-        for (key, expiry, payload) in values {
-            let write = restore(key, expiry, payload)?;
-            for step in Envelope::of_entry(&write).steps() {
-                words += words_of(step);
-                let Step::Write(entry) = step else { continue };
-                now = before(now, dated_fields(entry).map(|(_, expiry, _)| expiry));
-            }
-            writes.push((words <= COPIED_WORDS_MAX).then_some(write)?);
-        }
-        let mut partition = Partition::scratch(unix_ms, now);
-        for write in writes {
-            let mut answer = Vec::new();
-            partition.write_speculatively(&write, &mut answer);
-            matches!(Answer::decode(&restored(answer.into()))?, Answer::Status(_)).then_some(())?;
-        }
-        Some(Self {
-            partition,
-            versions,
-            parts: None,
-            numbers_messages: false,
-            ignored_locks: false,
-        })
+        Some(Self { partition, versions, parts, numbers_messages: false, ignored_locks: false })
     }
 
     /// Ends a request with an error, unless its session has the reply to an earlier attempt.
@@ -195,7 +123,7 @@ impl Scratch {
         }
     }
 
-    /// Makes each message say which script has published it. That needs command version 14.
+    /// Makes each message say which script has published it.
     pub(crate) fn with_numbered_messages(self, numbers_messages: bool) -> Self {
         Self { numbers_messages, ..self }
     }
@@ -211,32 +139,28 @@ impl Scratch {
 
     /// Lets a run on excerpts continue past missing keys. It still counts as incomplete.
     pub(crate) fn with_guesses(mut self, guesses: Guesses) -> Self {
-        if let Some(parts) = &mut self.parts {
-            parts.set_guesses(guesses);
-        }
+        self.parts.set_guesses(guesses);
         self
     }
 
-    /// Runs a request. `first_key` is absent if no key of it is known yet. The effects entry may
-    /// have checks if `has_checks`. Also returns what another run would need of the keys.
+    /// Runs a request. `first_key` is absent if no key of it is known yet. Also returns what
+    /// another run would need of the keys.
     pub(crate) fn evaluate(
         mut self,
         request: Request<'_>,
         first_key: Option<&[u8]>,
-        has_checks: bool,
         runner: &dyn Runner,
         view: &NodeView,
-    ) -> (Evaluated, Option<Needs>) {
+    ) -> (Evaluated, Needs) {
         let scope = Scope::Copies(&self.versions);
         let mut store = Store::new(&mut self.partition, scope, request.effects_bytes_max())
-            .with_parts(self.parts.as_mut(), has_checks);
+            .with_parts(&mut self.parts);
         if self.numbers_messages {
             store.number_messages();
         }
         first_key.into_iter().for_each(|key| store.locate_at(key));
         let (verdict, once) = (store.evaluate(request, runner, view), request.envelope().once());
-        let (now, mut effects) = (store.unix_ms(), store.into_effects());
-        effects.command_version = view.lowest_peer_command_version();
+        let (now, effects) = (store.unix_ms(), store.into_effects());
         // A session may have the reply to an earlier attempt, which took another path.
         let commits = match verdict {
             Verdict::Done { .. } => {
@@ -250,7 +174,7 @@ impl Scratch {
             Some(entry) => Evaluated::Commit { entry, is_watching },
             None => Evaluated::Final(verdict),
         };
-        (evaluated, self.parts.map(|parts| parts.into_needs(&self.partition)))
+        (evaluated, self.parts.into_needs(&self.partition))
     }
 }
 
@@ -277,20 +201,6 @@ fn answers_of(reply: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
 fn version_of(answer: Answer<'_>) -> Option<[u8; 8]> {
     let Answer::Array(versions) = answer else { return None };
     versions.iter().next()??.try_into().ok()
-}
-
-/// The number of elements, scores, field names and values that a step of RESTORE adds.
-fn words_of(step: Step<'_>) -> usize {
-    let Step::Write(entry) = step else { return 0 };
-    match Mutation::decode(entry) {
-        Some((_, Mutation::Collection(operation))) => operation.args().len(),
-        Some((
-            _,
-            Mutation::Write(Write::HashSet { pairs, .. })
-            | Mutation::Ordered(Write::HashSet { pairs, .. }),
-        )) => pairs.len(),
-        _ => 1,
-    }
 }
 
 #[cfg(test)]

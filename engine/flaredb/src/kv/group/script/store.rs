@@ -54,8 +54,6 @@ const MALFORMED: &str = "ERR internal error: malformed script request";
 /// The keys that a store has.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scope<'a> {
-    /// All keys of a slot.
-    Slot(u16),
     /// All keys of the partition that serves this slot.
     Partition(u16),
     /// Copies of these keys, with the versions of the originals.
@@ -122,8 +120,8 @@ impl<'a> Store<'a> {
     }
 
     /// Makes a store of excerpts, whose effects entry has checks if `has_checks`.
-    pub(super) fn with_parts(self, parts: Option<&'a mut Parts>, has_checks: bool) -> Self {
-        Self { parts, checks: has_checks.then(Checks::default), ..self }
+    pub(super) fn with_parts(self, parts: &'a mut Parts) -> Self {
+        Self { parts: Some(parts), checks: Some(Checks::default()), ..self }
     }
 
     /// Makes the request run again on copies, because the runner lacks something.
@@ -139,7 +137,7 @@ impl<'a> Store<'a> {
     /// Returns the slots of the keys that a script can write, with repetitions.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
         let (own, copies) = match self.scope {
-            Scope::Slot(slot) | Scope::Partition(slot) => (Some(slot), None),
+            Scope::Partition(slot) => (Some(slot), None),
             Scope::Copies(versions) => (None, Some(versions.keys().map(|key| slot_of(key)))),
         };
         own.into_iter().chain(copies.into_iter().flatten())
@@ -304,7 +302,6 @@ impl<'a> Store<'a> {
         let partition = &*self.partition;
         let own = || partition.version(key);
         let version = match self.scope {
-            Scope::Slot(slot) => (slot == slot_of(key)).then(own),
             Scope::Partition(_) => partition.descriptor.slots.contains(slot_of(key)).then(own),
             Scope::Copies(versions) => versions.get(key).copied(),
         };
@@ -470,6 +467,6 @@ impl<'a> Store<'a> {
         let is_copy = matches!(self.scope, Scope::Copies(_));
         let room = self.entry_bytes_max.saturating_sub(self.entry_bytes);
         let Self { first_key, used, writes, checks, answer_bytes, .. } = self;
-        Effects { first_key, used, writes, checks, is_copy, room, answer_bytes, command_version: 0 }
+        Effects { first_key, used, writes, checks, is_copy, room, answer_bytes }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     sort, stream, strings, zset,
 };
 use crate::kv::format::versions::{COLLECTION_VERSION, COMMAND_VERSION};
-use crate::spec::{COLLECTIONS, Meta, READ, WRITE};
+use crate::spec::{Meta, READ, WRITE};
 
 type ReadFn = fn(&Db<'_>, &Args<'_>, &mut Reply<'_>) -> Result<()>;
 type WriteFn = fn(&mut DbMut<'_>, &Args<'_>, &mut Reply<'_>) -> Result<()>;
@@ -153,12 +153,12 @@ pub(crate) struct Command {
 impl Meta {
     /// Completes the row of a query that is sent as its arguments.
     pub(super) const fn read(self, id: Id, run: ReadFn) -> Command {
-        Command::new(id, self.with_flags(READ | COLLECTIONS), Run::Read(run))
+        Command::new(id, self.with_flags(READ), Run::Read(run))
     }
 
     /// Completes the row of a write that is logged as its arguments and parsed by every replica.
     pub(super) const fn write(self, id: Id, run: WriteFn) -> Command {
-        Command::new(id, self.with_flags(WRITE | COLLECTIONS), Run::Write(run))
+        Command::new(id, self.with_flags(WRITE), Run::Write(run))
     }
 }
 

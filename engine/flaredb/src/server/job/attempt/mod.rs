@@ -141,12 +141,11 @@ impl Attempt {
     /// Whether it is a `MULTI` block of reads in one slot that a follower on this node can answer.
     /// It has the form of a write, which only a leader would accept.
     fn is_local_block(&self, cluster: Cluster<'_>) -> bool {
-        let (Cluster { server, view, .. }, group) = (cluster, self.routes[0].1);
+        let (view, group) = (cluster.view, self.routes[0].1);
         view.uses_read_leases()
             && matches!(&self.op, Op::Write(entry) if Envelope::of_transaction(entry).is_some())
             && view.leader(group) != Some(view.node())
             && cluster.reads_locally(group)
-            && server.node_without_transactions(view).is_none()
             && Plan::new(&self.op, &self.routes).is_some_and(|plan| plan.is_read_only())
     }
 
@@ -236,13 +235,10 @@ impl Attempt {
                 let op = Op::Read(Query::Recent(query).encode(0));
                 self.send(State::Submitted(Form::Single), self.routes[0].1, op)
             }
-            Prerequisite::Sizes => {
-                let is_large = cluster.server.supports_large_values(cluster.view);
-                match Plan::refusal_of_sizes(replies, is_large) {
-                    Some(refusal) => Next::Finish(Ok(refusal)),
-                    None => self.begin(self.begin_request(&self.plan(), cluster)),
-                }
-            }
+            Prerequisite::Sizes => match Plan::refusal_of_sizes(replies) {
+                Some(refusal) => Next::Finish(Ok(refusal)),
+                None => self.begin(self.begin_request(&self.plan(), cluster)),
+            },
         }
     }
 

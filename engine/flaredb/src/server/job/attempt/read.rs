@@ -61,8 +61,7 @@ impl Reader {
     /// Returns the first round.
     pub(super) fn start(&mut self, plan: &Plan<'_>, cluster: Cluster<'_>) -> Requests {
         // A read of one group has no second round.
-        let will_confirm =
-            plan.groups().len() > 1 && cluster.server.supports_extended_begin(cluster.view);
+        let will_confirm = plan.groups().len() > 1;
         if self.freshness == Freshness::MayBeStale && !will_confirm {
             self.freshness = Freshness::Current;
         }

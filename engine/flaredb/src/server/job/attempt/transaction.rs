@@ -4,7 +4,6 @@ use bytes::Bytes;
 use engine::GroupId;
 
 use super::Attempt;
-use crate::kv::WATCH_VERSION;
 use crate::kv::distributed::{BeginOptions, CopyFlags, Delegate, Plan};
 use crate::kv::entry::UNSTAGED_BYTES_MAX;
 use crate::server::job::{Cluster, Delegates};
@@ -76,7 +75,7 @@ impl Attempt {
         let (locator, spans_groups) = (self.options.locator.as_deref(), plan.groups().len() > 1);
         let coordinator =
             locator.map_or(plan.coordinator(), |key| plan.groups()[plan.part_of(key)]);
-        let is_extended = locator.is_some() || spans_groups && server.supports_extended_begin(view);
+        let is_extended = locator.is_some() || spans_groups;
         let delegates = self.options.delegates.iter().map(|it| Delegate {
             key: &it.key[..],
             sequence: it.sequence,
@@ -84,9 +83,7 @@ impl Attempt {
         });
         let joins_queues = spans_groups && !script_locks.are_held();
         let is_fast = server.has_fast_transactions();
-        // A request that must be staged needs that version anyway.
-        let is_large = self.op.bytes() > UNSTAGED_BYTES_MAX
-            || plan.may_be_large(&self.op) && server.supports_large_values(view);
+        let is_large = self.op.bytes() > UNSTAGED_BYTES_MAX || plan.may_be_large(&self.op);
         let options = (is_extended || is_large).then(|| BeginOptions {
             locks_early: is_fast
                 && joins_queues
@@ -102,11 +99,7 @@ impl Attempt {
         });
         let mut entry = Plan::begin(options.as_ref(), &self.op, &self.routes, unix_ms);
         if plan.fetches() {
-            // WATCH makes the same test, and relies on these flags.
-            let version = server
-                .node_without(WATCH_VERSION, view)
-                .map_or(WATCH_VERSION, |_| server.command_version(view));
-            entry = CopyFlags::new(version, !spans_groups).append(&entry);
+            entry = CopyFlags::new(!spans_groups).append(&entry);
         }
         server.counters(shard).cross_group_transactions.add(spans_groups.into());
         if joins_queues {

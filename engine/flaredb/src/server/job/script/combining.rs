@@ -35,11 +35,9 @@ impl CombiningJob {
         op: Op,
         slots: SlotList,
         server: &Arc<Server>,
-        view: &NodeView,
         unix_ms: u64,
     ) -> Self {
-        let version = server.command_version(view);
-        let (entry, layout) = merge(std::iter::once(&op), Shape::default(), unix_ms, version);
+        let (entry, layout) = merge(std::iter::once(&op), Shape::default(), unix_ms);
         let mut job = ScriptJob {
             needs_copies: true,
             prefers_copies: true,

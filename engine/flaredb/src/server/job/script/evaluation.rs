@@ -56,38 +56,32 @@ fn was_starved(elapsed: Duration, limit: Duration) -> bool {
 /// The result of one run.
 pub(super) struct RunResult {
     evaluated: Evaluated,
-    needs: Option<Needs>,
+    needs: Needs,
     /// It has computed for longer than a batch may.
     is_slow: bool,
 }
 
 impl ScriptJob {
     pub(super) fn read(&mut self, cluster: Cluster<'_>) -> Next {
-        let Cluster { server, view, unix_ms, .. } = cluster;
-        let has_dumps = !server.may_read_excerpts(view) && !self.has_locks();
+        let unix_ms = cluster.unix_ms;
         // A request that cannot keep locks can still read under them.
-        let may_log = self.conflicts >= CONFLICTS_MAX && (has_dumps || server.supports_0_1_1(view));
+        let may_log = self.conflicts >= CONFLICTS_MAX;
         self.conflicts %= CONFLICTS_MAX;
         let may_be_stale = self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX;
         let (mode, freshness) = if self.has_locks() {
             (ReadMode::FirstRound, Freshness::IgnoresLocks)
         } else if may_log {
             (ReadMode::Atomic, Freshness::MayBeStale)
-        } else if has_dumps {
-            (ReadMode::WithoutLocks, Freshness::MayBeStale)
         } else if may_be_stale {
             (ReadMode::FirstRound, Freshness::MayBeStale)
         } else {
             (ReadMode::FirstRound, Freshness::Current)
         };
-        let op = Op::Write(match has_dumps {
-            true => Scratch::read_dumps(&self.keys, unix_ms),
-            false => Scratch::read(&self.keys, &self.needs, may_log, unix_ms),
-        });
+        let op = Op::Write(Scratch::read(&self.keys, &self.needs, may_log, unix_ms));
         let (_, slots) = Envelope::of_op(&op).slots();
         let mut attempt = Attempt::new(op, slots, false, unix_ms).reading(mode, freshness);
         let next = attempt.start(cluster);
-        let read = Read { attempt, unix_ms, has_dumps, unconfirmed: None };
+        let read = Read { attempt, unix_ms, unconfirmed: None };
         self.follow(Phase::Read(read), next, cluster)
     }
 
@@ -111,10 +105,11 @@ impl ScriptJob {
         if self.incomplete_runs <= UNSTABLE_RUNS {
             self.clock_ms = read.unix_ms;
         }
-        let Some(scratch) = timed(|| self.load(&read, &reply, cluster.view)) else {
-            return self.after_large_read(&read, cluster);
+        let load = || Scratch::load(&self.keys, &self.needs, &reply, self.clock_ms);
+        let Some(scratch) = timed(load) else {
+            return self.after_large_read(cluster);
         };
-        if self.incomplete_runs >= UNSTABLE_RUNS && self.may_keep_locks(cluster) {
+        if self.incomplete_runs >= UNSTABLE_RUNS && !self.has_waived_locks {
             self.compare_versions(&scratch);
         }
         cluster.server.counters(cluster.shard).script_runs_on_copies.add(1);
@@ -160,16 +155,6 @@ impl ScriptJob {
         Next::Pause
     }
 
-    /// Returns `None` if the copies are too large.
-    fn load(&self, read: &Read, reply: &[u8], view: &NodeView) -> Option<Scratch> {
-        if !read.has_dumps {
-            return Scratch::load(&self.keys, &self.needs, reply, self.clock_ms);
-        }
-        Scratch::load_dumps(&self.keys, reply, self.clock_ms, |key, expiry, payload| {
-            self.runner.restore(key, expiry, payload, view)
-        })
-    }
-
     fn guesses(&self, client: Client) -> Guesses {
         let runner = Arc::clone(&self.runner);
         let deadline = Instant::now() + GUESS_TIME + GUESS_TIME_PER_KEY * self.keys.len() as u32;
@@ -198,11 +183,10 @@ impl ScriptJob {
         let (id, entry, first_key) = (self.id, self.entry.clone(), self.first_key.clone());
         let (runner, is_batch) = (Arc::clone(&self.runner), self.is_batch);
         move |view| {
-            let (begun, checks) = (Instant::now(), runner.server().supports_0_1_1(view));
+            let begun = Instant::now();
             let (evaluated, needs) = scratch.evaluate(
                 Request { id, entry: &entry, is_batch, is_starving: false },
                 first_key.as_deref(),
-                checks,
                 &*runner,
                 view,
             );
@@ -219,7 +203,7 @@ impl ScriptJob {
     ) -> Next {
         self.is_slow |= is_slow;
         self.report_cost(is_slow, cluster);
-        needs.into_iter().for_each(|needs| self.needs = needs);
+        self.needs = needs;
         if !matches!(evaluated, Evaluated::Final(Verdict::NeedsKeys(_))) {
             self.incomplete_runs = 0;
         }
@@ -251,7 +235,7 @@ impl ScriptJob {
         let scratch = scratch.unwrap_or_else(|| unreachable!("nothing is copied"));
         let RunResult { evaluated, needs, .. } =
             timed(|| self.prepare_run(scratch, None)(cluster.view));
-        needs.into_iter().for_each(|needs| self.needs = needs);
+        self.needs = needs;
         self.settle(evaluated, cluster)
     }
 

@@ -57,13 +57,9 @@ impl ScriptJob {
         self.options.script_locks.are_held()
     }
 
-    pub(super) fn may_keep_locks(&self, Cluster { server, view, .. }: Cluster<'_>) -> bool {
-        !self.has_waived_locks && server.supports_script_locks(view)
-    }
-
     /// Whether it should queue for its locks before it reads again.
-    pub(super) fn is_starving(&self, cluster: Cluster<'_>) -> bool {
-        self.conflicts >= CONFLICTS_MAX && self.may_keep_locks(cluster)
+    pub(super) fn is_starving(&self) -> bool {
+        self.conflicts >= CONFLICTS_MAX && !self.has_waived_locks
     }
 
     pub(super) fn lock(&mut self, cluster: Cluster<'_>) -> Next {
@@ -75,7 +71,7 @@ impl ScriptJob {
     /// Submits an effects entry.
     pub(super) fn commit(&mut self, entry: Bytes, slots: SlotList, cluster: Cluster<'_>) -> Next {
         let mut options = self.options.clone();
-        if self.has_locks() || self.may_keep_locks(cluster) {
+        if self.has_locks() || !self.has_waived_locks {
             let locator = self.locator(&entry, &slots, cluster);
             options.locator.clone_from(&locator);
             if !self.has_locks() {
@@ -124,7 +120,7 @@ impl ScriptJob {
         if self.options.yields {
             return Next::Finish(Ok(changed_reply()));
         }
-        let pauses = is_commit && self.conflicts > 1 && !self.may_keep_locks(cluster);
+        let pauses = is_commit && self.conflicts > 1 && self.has_waived_locks;
         let random = hash(self.id, &cluster.unix_ms.to_le_bytes());
         self.back_off(if pauses { random % BACKOFF_TICKS_MAX } else { 0 }, cluster)
     }

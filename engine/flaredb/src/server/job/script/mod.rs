@@ -29,7 +29,6 @@ pub(crate) use self::read_only::is_local_script;
 use super::attempt::{Attempt, CommitOptions};
 use super::listing::ListingJob;
 use super::{Cluster, Delegates, KeyedJob, Next, Outcomes, RETRY_MS_MAX};
-use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
 use crate::kv::script::{
@@ -55,8 +54,6 @@ const BATCH_RUNS_MAX: u64 = 16;
 /// After this many, reads are linearizable, because starting over would cost too much.
 const STALE_RUNS_MAX: u64 = 6;
 
-const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
-                            elements; nothing was changed. Give the keys one hash tag";
 const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 32 MiB of data or 1000000 \
                               hash fields; nothing was changed. Give the keys one hash tag";
 const LARGE_LISTINGS: &str =
@@ -68,8 +65,6 @@ struct Read {
     attempt: Attempt,
     /// When it was sent, in Unix milliseconds.
     unix_ms: u64,
-    /// It returns DUMP payloads instead of excerpts.
-    has_dumps: bool,
     /// The reply of its first round and the result of that, while the second round is in flight.
     unconfirmed: Option<(Bytes, Evaluated)>,
 }
@@ -247,17 +242,15 @@ impl ScriptJob {
             return self.follow(Phase::List(job), next, cluster);
         }
         let Some(first_key) = &self.first_key else { return self.evaluate_without_keys(cluster) };
-        let is_starving = self.is_starving(cluster);
+        let is_starving = self.is_starving();
         if self.runs_on_leader(cluster) && !self.runs_locally(cluster) {
-            let is_batch = self.is_batch && cluster.server.supports_large_values(cluster.view);
-            let op =
-                Op::Write(Request { is_batch, is_starving, ..self.request() }.encode(first_key));
+            let op = Op::Write(
+                Request { is_batch: self.is_batch, is_starving, ..self.request() }
+                    .encode(first_key),
+            );
             return self.submit(KeyedJob::new(op, [slot_of(first_key)].into(), true), cluster);
         }
-        if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
-            let error = CommandError::cross_slot(node, is_known);
-            self.conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster)
-        } else if self.keys.len() > self.request().key_limit().copied {
+        if self.keys.len() > self.request().key_limit().copied {
             self.abort(KeyLimit::REFUSAL, cluster)
         } else if self.keys.is_empty() {
             self.evaluate_without_keys(cluster)
@@ -276,11 +269,10 @@ impl ScriptJob {
     }
 
     /// Whether one leader can evaluate the request with all its known keys.
-    fn has_one_leader(&self, Cluster { server, table, view, .. }: Cluster<'_>) -> bool {
+    fn has_one_leader(&self, Cluster { table, .. }: Cluster<'_>) -> bool {
         let mut groups = self.slots.iter().map(|slot| table.group_of(*slot));
         let first = groups.next();
-        self.slots.len() == 1
-            || groups.all(|it| Some(it) == first) && server.may_read_excerpts(view)
+        groups.all(|it| Some(it) == first)
     }
 
     /// Continues with the outcomes of the last round.
@@ -339,8 +331,8 @@ impl ScriptJob {
                 self.after_read(read, reply, cluster)
             }
             (Next::Finish(Ok(reply)), _) => self.after_commit(reply, cluster),
-            (Next::Finish(Err(RequestError::TooLarge)), Phase::Read(read)) => {
-                self.after_large_read(&read, cluster)
+            (Next::Finish(Err(RequestError::TooLarge)), Phase::Read(_)) => {
+                self.after_large_read(cluster)
             }
             (next, phase) => {
                 self.phase = phase;
@@ -355,10 +347,8 @@ impl ScriptJob {
         Next::Pause
     }
 
-    fn after_large_read(&mut self, read: &Read, cluster: Cluster<'_>) -> Next {
-        if read.has_dumps {
-            self.abort(LARGE_VALUES, cluster)
-        } else if self.runner.listings().stop_prefetching() {
+    fn after_large_read(&mut self, cluster: Cluster<'_>) -> Next {
+        if self.runner.listings().stop_prefetching() {
             self.keys.truncate(self.declared_keys);
             self.start(cluster)
         } else if self.needs.narrow() || !self.is_batch && self.needs.become_cautious() {

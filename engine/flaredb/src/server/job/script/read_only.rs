@@ -44,7 +44,6 @@ impl ScriptJob {
         self.prefers_copies
             && self.conflicts == 0
             && self.incomplete_runs < DISCOVERY_RUNS
-            && cluster.server.may_read_excerpts(cluster.view)
             && self.slots.iter().all(|slot| cluster.reads_locally(cluster.table.group_of(*slot)))
     }
 }

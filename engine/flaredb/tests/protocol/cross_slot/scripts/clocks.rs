@@ -3,7 +3,7 @@
 use engine::StateMachine;
 
 use super::super::resend::LOST;
-use super::{OTHER, Op, Session};
+use super::{Op, Session};
 
 const SKEW_MS: u64 = 5000;
 
@@ -28,22 +28,18 @@ fn eval_ahead(session: &mut Session, script: &str) -> String {
 
 #[test]
 fn a_hash_field_does_not_expire_early() {
-    // Before command version 7, the copies are DUMP payloads.
-    for version in [flaredb::kv::COMMAND_VERSION, 6] {
-        for others in [0, 1, 1000] {
-            let mut session = Session::new(2);
-            session.host.view.note_command_version(OTHER, version);
-            session.fill("HSET a", "other# value", others);
-            session.call("HSET a f v");
-            assert_eq!(session.call("HEXPIRE a 4 FIELDS 1 f"), "[:1]");
-            let copy = "local value = redis.call('hget', 'a', 'f')
+    for others in [0, 1, 1000] {
+        let mut session = Session::new(2);
+        session.fill("HSET a", "other# value", others);
+        session.call("HSET a f v");
+        assert_eq!(session.call("HEXPIRE a 4 FIELDS 1 f"), "[:1]");
+        let copy = "local value = redis.call('hget', 'a', 'f')
                 redis.call('set', 'b', value or 'nothing')
                 return {value, redis.call('hlen', 'a')}";
-            let expected = format!("['v' :{}]", others + 1);
-            assert_eq!(eval_ahead(&mut session, copy), expected, "version {version}");
-            assert_eq!(session.call("GET b"), "'v'");
-            assert_eq!(session.call("HPTTL a FIELDS 1 f"), "[:4000]");
-        }
+        let expected = format!("['v' :{}]", others + 1);
+        assert_eq!(eval_ahead(&mut session, copy), expected);
+        assert_eq!(session.call("GET b"), "'v'");
+        assert_eq!(session.call("HPTTL a FIELDS 1 f"), "[:4000]");
     }
 }
 

@@ -3,7 +3,6 @@
 use engine::{GroupId, Op, StateMachine};
 
 use super::Session;
-use crate::common::OTHER;
 use crate::cross_slot::resend::LOST;
 use crate::cross_slot::{begin, finish};
 
@@ -89,28 +88,11 @@ fn the_fence_of_a_lost_commit_does_not_wait_for_its_locks() {
 
 #[test]
 fn a_script_whose_keys_stay_locked_queues_for_the_locks() {
-    for version in [14, 15] {
-        let mut session = Session::new(2);
-        session.host.view.note_command_version(OTHER, version);
-        let mut other = session.host.connect();
-        begin(&mut session.host, &mut other, "MSET a 5 b 5");
-        session.begin(COPY, "a b", 1);
-        session.run_until_write();
-        assert!(matches!(session.client.requests[0].1, Op::Write(_)));
-        assert_eq!((&*session.finish_without_locks(), session.writes), (":6", 2));
-    }
-}
-
-#[test]
-fn a_script_keeps_no_locks_until_every_node_is_upgraded() {
     let mut session = Session::new(2);
-    session.host.view.note_command_version(OTHER, 14);
+    let mut other = session.host.connect();
+    begin(&mut session.host, &mut other, "MSET a 5 b 5");
     session.begin(COPY, "a b", 1);
     session.run_until_write();
-    session.call("INCR a");
-    session.step();
-    assert!(!session.has_locks());
-    assert_eq!(session.finish(), ":2");
-    let Session { host, .. } = session;
-    assert!(host.logs.concat().iter().all(|(_, it)| host.groups[0].command_version(it) <= 14));
+    assert!(matches!(session.client.requests[0].1, Op::Write(_)));
+    assert_eq!((&*session.finish_without_locks(), session.writes), (":6", 2));
 }

@@ -101,7 +101,7 @@ fn a_handoff_moves_the_newest_32768_watches() {
         fill(&mut host, &mut other, "WATCH", "{b}#", others);
         let (to, range) = (GroupId(2), SlotRange { first: 0, last: 4000 });
         let job = Control::Start { to, range, retire: false, batch_bytes: Control::BATCH_BYTES };
-        host.apply(GroupId(1), &job.encode_for(COMMAND_VERSION)).unwrap();
+        host.apply(GroupId(1), &job.encode()).unwrap();
         while host.deliver_mail() {}
         assert_eq!(exec(&mut host, &mut client, &["SET b 2"]), expected);
     }

@@ -21,7 +21,6 @@ pub(in crate::cli::admin) fn parse_count(text: &str) -> Result<u16, String> {
 impl Resharder<'_> {
     /// Merges, creates and moves until `count` groups own one equal slot range each.
     pub(in crate::cli::admin) fn resize(&mut self, count: u16, dry_run: bool) -> ReshardResult {
-        self.client.check_upgraded()?;
         if !dry_run {
             self.finish_handoffs()?;
         }

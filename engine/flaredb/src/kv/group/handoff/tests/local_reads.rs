@@ -79,7 +79,7 @@ fn draw_entries(cluster: &mut Cluster, random: &mut Workload) -> Option<Vec<(u64
         1..3 => {
             let range = SlotRange { first: slot_of(&key), last: slot_of(&key) };
             Control::Start { to: GroupId(3 - group), range, retire: false, batch_bytes: 1 << 16 }
-                .encode_for(COMMAND_VERSION)
+                .encode()
         }
         3..8 => {
             let (_, other, owner) = draw_key(cluster, random).filter(|it| it.0 != tag)?;

@@ -127,15 +127,12 @@ fn a_watched_string_keeps_its_version_through_the_switch_and_a_handoff() {
 }
 
 #[test]
-fn the_switch_waits_for_command_version_15_and_has_a_fixed_format() {
+fn the_switch_has_a_fixed_format() {
     let (kv, node) = (&mut new_group(1), Arc::new(NodeOwnership::new(SlotMap::new(1))));
     kv.node = Some(Arc::clone(&node));
     apply(kv, &set_long());
     let sequential = hash(1, kv.partitions[0].live_record(KEY).unwrap().packed());
     assert_eq!(version(kv), (sequential | 1).to_le_bytes());
-    node.set_common_version(14);
-    assert_eq!(kv.next_deadline(), None);
-    node.set_common_version(15);
     assert_eq!(kv.next_deadline(), Some(0));
 
     let entry = kv.deadline_command(1).unwrap();

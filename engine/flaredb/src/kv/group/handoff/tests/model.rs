@@ -99,7 +99,7 @@ impl Run {
 
     fn flush(&mut self, group: u64) {
         let slots = self.cluster.group(group).slots();
-        let doomed = self.reference.contents_in(&slots).map(|(key, ..)| key.to_vec());
+        let doomed = self.reference.export_in(&slots).map(|(key, ..)| key.to_vec());
         for key in doomed.collect::<Vec<_>>() {
             apply(&mut self.reference, &delete(self.now, [&key[..]].into_iter()));
         }

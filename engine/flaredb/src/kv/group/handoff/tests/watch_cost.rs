@@ -18,7 +18,6 @@ fn set_long() -> Bytes {
 /// Applies the leader's own command if one is due, and returns the reply to a cheap `WATCH`.
 fn watch_cheaply(kv: &mut Kv) -> Vec<u8> {
     let node = NodeOwnership::new(SlotMap::new(1));
-    node.set_common_version(COMMAND_VERSION);
     kv.node = Some(Arc::new(node));
     HASHED_BYTES.set(0);
     if kv.next_deadline() == Some(0) {

@@ -3,7 +3,6 @@
 use super::*;
 use crate::kv::format::copy_flags::CopyFlags;
 use crate::kv::format::query;
-use crate::kv::format::versions::WATCH_VERSION;
 use crate::kv::group::distributed::logged_read;
 use crate::kv::partition::watches::{LIFETIME_MS, REGISTRATIONS_MAX};
 
@@ -57,7 +56,7 @@ fn the_formats_of_command_version_14_are_fixed() {
 
     let begin =
         Plan::begin(None, &Op::Write(Write::Take(b"k").encode(1)), &[(7629, GroupId(1))], 1);
-    let begin = CopyFlags::new(WATCH_VERSION, true).append(&begin);
+    let begin = CopyFlags::new(true).append(&begin);
     cluster.start(1, 2, SlotRange::ALL, false);
     cluster.run_until_released();
     let [packet, _] = mail::packets(cluster.group(1), 1, 2, usize::MAX).unwrap();
