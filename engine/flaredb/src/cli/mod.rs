@@ -327,6 +327,7 @@ fn start(mut config: Config) -> ExitCode {
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(systemd::config_error_code(), &error);
     }
+    let is_set_to_join = config.join;
     if let Err(error) = config.find_cluster() {
         // The start reports an unreadable file with the right exit code.
         tracing::debug!(%error, "failed to look for a running cluster");
@@ -334,7 +335,11 @@ fn start(mut config: Config) -> ExitCode {
     if config.lacks_groups()
         && let Err(error) = learn_groups(&mut config)
     {
-        return fail(1, &error);
+        if is_set_to_join {
+            return fail(1, &error);
+        }
+        // A founder may list none of the current members. A wrong count fails the handshake.
+        tracing::warn!(%error, groups = config.groups, "assuming the default group count");
     }
     let stop = stop_flag("flaredb");
     let is_self_healing = config.is_self_healing();

@@ -17,10 +17,10 @@ impl Config {
     /// is set, and joins unless it is a founder that starts late.
     pub(crate) fn find_cluster(&mut self) -> io::Result<()> {
         let found = engine::find_cluster(&self.with_all_addresses())?;
-        // The members may be unlisted, and cannot be asked. A wrong count fails the handshake.
-        let assumed = (!self.join).then_some(self.groups as u32);
         self.join |= found.joins();
-        let groups = found.key_groups().or(assumed).filter(|_| self.lacks_groups());
+        // A sole founder has nobody to ask.
+        let own = (self.nodes.len() == 1).then_some(self.groups as u32);
+        let groups = found.key_groups().or(own).filter(|_| self.lacks_groups());
         groups.map_or(Ok(()), |it| self.set_groups(it))
     }
 

@@ -173,6 +173,11 @@ impl Node {
         &self.server
     }
 
+    /// Whether the node joins a running cluster, also if its settings do not say so.
+    pub(crate) fn joins(&self) -> bool {
+        self.engine.joins()
+    }
+
     /// Returns the handles for a thread that works beside the node.
     pub(crate) fn handles(&self) -> (Client, Arc<Server>) {
         (self.engine.client(), Arc::clone(&self.server))

@@ -199,7 +199,7 @@ impl Io {
         let (has_home, applied) = (home(view).is_some(), self.server.applied_users_version());
         let is_outside = self.is_joining
             && !self.server.users().is_confirmed()
-            && !view.groups().iter().any(|group| group.replicas.contains(&view.node()));
+            && view.shards().iter().all(|shard| shard.groups.read() == 0);
         let may_block = view.log_sync() == LogSync::Blocking;
         Cluster { peers, connected, connections, is_outside, has_home, applied, may_block }
     }
