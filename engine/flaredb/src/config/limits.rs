@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(given.limits(), expected);
         assert_eq!(given.describe(), "core_client_requests_max=7,snapshot_file_bytes_max=9");
         assert_eq!(LimitsEntry::default().limits(), usual);
-        assert!(toml::from_str::<LimitsEntry>("door_request_max = 7").is_err());
+        assert!(toml::from_str::<LimitsEntry>("core_client_request_max = 7").is_err());
     }
 }

@@ -178,7 +178,7 @@ fn what_the_engine_refuses_is_refused_here() {
         let error = with(&format!("[limits]\n{limits}")).unwrap_err().to_string();
         assert!(error.contains("limits on"), "{error}");
     }
-    assert!(with("[limits]\ndoor_bytes_max = 4096").is_ok());
+    assert!(with("[limits]\ncore_client_bytes_max = 4096").is_ok());
 }
 
 #[test]

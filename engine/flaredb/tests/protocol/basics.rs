@@ -80,7 +80,7 @@ fn replies_come_in_the_order_asked_however_outcomes_come() {
 }
 
 #[test]
-fn a_burst_is_submitted_at_once_and_parsing_stops_when_the_door_is_full() {
+fn a_burst_is_submitted_at_once_and_parsing_stops_at_the_limit_of_requests() {
     let mut host = Host::new(1);
     let mut client = host.connect();
     client.feed(&host, "SET k v\r\n".repeat(3000).as_bytes());

@@ -332,12 +332,12 @@ fn the_formats_do_not_change() {
     let mut cluster = Cluster::new();
     let start =
         Control::Start { to: GroupId(2), range: UPPER_HALF, retire: false, batch_bytes: 64 };
-    assert_eq!(start.encode()[..], *b"\x01\x1a\0\0\0\0\0\0\0\0\0\x02\x80\x40\xff\x7f\0\x40");
+    assert_eq!(start.encode_for(2)[..], *b"\x01\x1a\0\0\0\0\0\0\0\0\0\x02\x80\x40\xff\x7f\0\x40");
     cluster.fill(20);
     let pairs = [&b"field"[..], b"value"].into_iter();
     let entry = hash_set(1, b"foo", pairs, HashSet::Count);
     cluster.apply(1, &Write::Once { session: 9, write: 1, first: 1, entry: &entry }.encode(1));
-    cluster.apply(1, &start.encode());
+    cluster.apply(1, &start.encode_for(2));
     let mut checksum = 0;
     loop {
         cluster.apply(1, &set("foo2", b"", 2));
