@@ -11,7 +11,7 @@ use std::{fs, thread};
 
 use engine::{GroupId, GroupReport};
 use test_support::resp::ask;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
@@ -38,7 +38,7 @@ fn start_with(cluster: &mut Cluster, node: usize, flags: &[&str]) {
 }
 
 fn start(cluster: &mut Cluster, node: usize, action: &str) {
-    start_with(cluster, node, &["--on-log-damage", action]);
+    start_with(cluster, node, &["--on-wal-corruption", action]);
 }
 
 fn start_all(cluster: &mut Cluster, action: &str) {

@@ -3,7 +3,6 @@
 use std::thread;
 
 use ranges::{DEPTH_MAX, Error, Failure, TestCluster};
-use test_support::wait::wait_for;
 
 use crate::trees::{Command, Query, Reply, Tree, Trees};
 

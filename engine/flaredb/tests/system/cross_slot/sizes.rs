@@ -8,7 +8,7 @@ use flaredb::Settings;
 use flaredb::kv::Write;
 
 use crate::common::commands::fill;
-use crate::common::{Client, Host, OTHER, settings};
+use crate::common::{Client, Host, settings};
 
 const MIB: usize = 1 << 20;
 

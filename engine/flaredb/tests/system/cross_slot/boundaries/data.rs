@@ -1,7 +1,6 @@
 //! The limits on the data that one command, transaction or handoff reads, adds or moves.
 
 use engine::GroupId;
-use flaredb::kv::COMMAND_VERSION;
 use flaredb::kv::handoff::Control;
 use flaredb::rdb;
 use flaredb::resp::reply::put_command;
