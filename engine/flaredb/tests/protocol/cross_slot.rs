@@ -15,7 +15,7 @@ mod steps;
 mod values;
 mod work;
 
-use engine::{GroupId, LogId, Op, StateMachine, Ticket};
+use engine::{GroupId, LogId, Op, Ticket};
 use flaredb::kv::handoff::Control;
 use flaredb::kv::{CutTransactions, Held};
 use flaredb::slots::SlotRange;

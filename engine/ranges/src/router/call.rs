@@ -61,6 +61,9 @@ impl Link {
         drop(request);
         check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
             .map_err(Failure::TooLarge)?;
+        while route.is_logged && self.shared().is_isolated {
+            self.sleep(RETRY_MS, "this node has not reached the others since its start").await?;
+        }
         let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
         let (mut pause, mut has_ticked) = (None, false);
         loop {

@@ -145,6 +145,9 @@ pub(super) struct Shared {
     /// Differs between all routers, also those of earlier processes.
     pub(super) router: u64,
     pub(super) node: u64,
+    /// The node has neither reached another nor led a group since its start, as before it has
+    /// joined. Logged calls wait here, because the outcome of a forwarded one would be unknown.
+    pub(super) is_isolated: bool,
     pub(super) retention_ms: u64,
     pub(super) now_ms: u64,
     /// The agreed time. Until there is one, the node's own clock, by which nothing may expire.

@@ -188,7 +188,8 @@ impl<T> Router<T> {
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
         {
             let shared = &mut *self.link.shared();
-            shared.node = view.node().0;
+            let is_first_poll = std::mem::replace(&mut shared.node, view.node().0) == 0;
+            shared.is_isolated = (is_first_poll || shared.is_isolated) && is_isolated(view);
             shared.set_clocks(now_ms, unix_ms);
             feeds::receive(shared);
             if now_ms >= self.next_new_ranges_ms && self.has_work() {
@@ -474,4 +475,12 @@ pub(crate) fn hosted_group(view: &NodeView, node: NodeId, group: GroupId) -> Opt
 
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns whether the node has peers, reaches none of them, and leads no group.
+fn is_isolated(view: &NodeView) -> bool {
+    let peers = view.node_count().saturating_sub(1);
+    peers > 0
+        && view.disconnected_count() == peers
+        && view.shards().iter().all(|shard| shard.groups_led.read() == 0)
 }

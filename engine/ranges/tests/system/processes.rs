@@ -21,7 +21,7 @@ use std::time::Instant;
 use test_support::settings::scaled;
 
 use self::bulk::Bulk;
-use self::cluster::{Cluster, serve_if_node};
+use self::cluster::{Cluster, serve_if_node, take_turn};
 use self::workload::{Lists, Workload};
 
 /// The resident memory that a node may use beyond its cache, with up to four cores.
@@ -162,6 +162,7 @@ impl Run {
 #[test]
 fn a_cluster_splits_grows_repairs_merges_and_is_restored_under_load() {
     serve_if_node();
+    let _turn = take_turn();
     let (bulk, backup) = (Bulk::new(), test_support::temp_dir());
     println!(
         "{} MiB, a cache of {} MiB, {} cores",

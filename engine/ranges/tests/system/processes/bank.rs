@@ -10,7 +10,7 @@ use test_support::settings::{Rng, seed};
 use test_support::wait::wait_for;
 
 use super::bulk::{self, Bulk};
-use super::cluster::{Cluster, serve_if_node};
+use super::cluster::{Cluster, serve_if_node, take_turn};
 use super::connection::Connection;
 use super::{ALLOWANCE_BYTES, cache_bytes, data_bytes, settings, split_bytes};
 
@@ -83,6 +83,7 @@ fn reshard_and_restart(cluster: &mut Cluster, clients: &Clients) {
 #[test]
 fn a_snapshot_keeps_the_total_beside_transfers_splits_merges_and_a_restart() {
     serve_if_node();
+    let _turn = take_turn();
     let (mut cluster, clients) = (Cluster::start(3, settings()), &Clients::default());
     let nodes = cluster.addresses();
     Bulk::new().load(&nodes);

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{env, fs, thread};
 
@@ -30,6 +31,13 @@ pub(super) fn serve_if_node() {
     if let Ok(path) = env::var(CONFIG_VARIABLE) {
         panic!("the node has stopped: {:?}", super::range_store::run(&path));
     }
+}
+
+/// Waits until no other test puts load on a cluster. The load of one occupies two CPUs, and every
+/// request must succeed.
+pub(super) fn take_turn() -> MutexGuard<'static, ()> {
+    static LOAD: Mutex<()> = Mutex::new(());
+    LOAD.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Node {

@@ -15,7 +15,7 @@ use test_support::settings::{Rng, seed};
 use test_support::wait::wait_for;
 
 use super::bulk::{self, Bulk};
-use super::cluster::{Cluster, serve_if_node};
+use super::cluster::{Cluster, serve_if_node, take_turn};
 use super::workload::Lists;
 use super::{Run, data_bytes, settings};
 
@@ -122,6 +122,7 @@ impl Run {
 #[test]
 fn a_corrupt_node_is_rebuilt_beside_a_partition_a_split_and_a_restart() {
     serve_if_node();
+    let _turn = take_turn();
     let Some(hosts) = Hosts::enter() else { return };
     let cluster = Cluster::start_on(&hosts, format!("scrub_interval_ms = 20000\n{}", settings()));
     let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
@@ -160,6 +161,7 @@ fn a_corrupt_node_is_rebuilt_beside_a_partition_a_split_and_a_restart() {
 #[test]
 fn the_nodes_recover_after_the_reads_of_all_disks_have_failed() {
     serve_if_node();
+    let _turn = take_turn();
     let Some(strace) = test_support::find("strace") else { return };
     let cluster = Cluster::start(3, format!("scrub_interval_ms = 1000\n{}", settings()));
     let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
@@ -230,6 +232,7 @@ fn shuffled_databases(cluster: &Cluster, rng: &mut Rng) -> [PathBuf; 3] {
 #[test]
 fn flips_anywhere_on_two_running_nodes_are_repaired() {
     serve_if_node();
+    let _turn = take_turn();
     repair_flips(|cluster, _, rng| {
         let counts = [1 + rng.below(4), 1 + rng.below(400)];
         let databases = shuffled_databases(cluster, rng);
@@ -242,6 +245,7 @@ fn flips_anywhere_on_two_running_nodes_are_repaired() {
 #[test]
 fn flips_on_all_running_nodes_are_repaired_if_each_range_keeps_a_replica() {
     serve_if_node();
+    let _turn = take_turn();
     repair_flips(|cluster, bulk, rng| {
         let mut flipped = Vec::new();
         for range in &cluster.status().ranges {

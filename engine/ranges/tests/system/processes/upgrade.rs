@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use super::bulk::key;
-use super::cluster::{Cluster, serve_if_node};
+use super::cluster::{Cluster, serve_if_node, take_turn};
 use super::connection::Connection;
 use super::workload::{Lists, Workload};
 
@@ -58,6 +58,7 @@ impl Run {
 #[test]
 fn a_cluster_is_upgraded_node_by_node_under_load() {
     serve_if_node();
+    let _turn = take_turn();
     let old = env::var_os("OLD_BIN_DIR").map(|dir| PathBuf::from(dir).join("range_store"));
     let old = old.as_deref();
     let cluster = Cluster::start_program(old, 3, SETTINGS.into());
