@@ -3,7 +3,7 @@
 //!
 //! The crate plugs two components into the Multi-Raft [`engine`]: [`kv::Kv`], the state machine of
 //! a Raft group, and [`Connection`], the client protocol. Neither owns a socket or a thread, so
-//! both also run in the simulator. [`node::Node`] assembles them into a running server.
+//! both also run in the simulator. The module `server` assembles them into a running server.
 //!
 //! # Request path
 //! [`resp`] parses a command, the command table validates it, and [`slots`] maps its keys to a
