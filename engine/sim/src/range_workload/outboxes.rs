@@ -153,17 +153,22 @@ impl Clients {
     async fn heal_and_check(&self) {
         self.world.sleep(Duration::from_millis(self.world.random(DELAY_MS_MAX))).await;
         self.world.heal().await;
-        self.drain().await;
+        // The later writes to all keys would hide a change that a watcher has missed.
+        self.drain_and_check_watchers().await;
         self.merge_pending_timers().await;
+        self.drain_and_check_watchers().await;
+        for _ in 0..4 {
+            self.take_gift().await;
+        }
+    }
+
+    async fn drain_and_check_watchers(&self) {
         let states = self.drain().await;
         let commands = Vec::from_iter(states.iter().map(|state| state.commands));
         let deadline = self.world.now() + WATCH_TIME;
         while self.watched.borrow().iter().zip(&commands).any(|(seen, current)| seen < current) {
             assert!(self.world.now() < deadline, "a watcher stays behind: {:?}", self.watched);
             self.world.sleep(POLL_INTERVAL).await;
-        }
-        for _ in 0..4 {
-            self.take_gift().await;
         }
     }
 
