@@ -6,6 +6,7 @@
 
 use engine::Footprint;
 
+use crate::wire::request::{Deliver, Fire, IsHeld, Read, Unlock, Watch};
 use crate::wire::{self, Claim, Class, Entry, Mode, Query, Request, Single};
 
 /// A larger batch is not examined, because decoding copies it on the shard's thread.
@@ -36,32 +37,34 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
                 let writers = part.claims.iter().filter(|claim| claim.has_commands());
                 writers.for_each(|claim| footprint.add_key(&claim.key));
             }
-            Request::Unlock { keys, .. } => keys.iter().for_each(|key| footprint.add_key(key)),
-            Request::Fire { key, .. } => footprint.add_key(&key),
-            Request::Deliver { shipment, .. } => footprint.add_key(&shipment.target),
+            Request::Unlock(Unlock { keys, .. }) => {
+                keys.iter().for_each(|key| footprint.add_key(key))
+            }
+            Request::Fire(Fire { key, .. }) => footprint.add_key(&key),
+            Request::Deliver(Deliver { shipment, .. }) => footprint.add_key(&shipment.target),
             // These change neither rows, nor locks that hold changes.
-            Request::Tick { .. }
-            | Request::Take { .. }
-            | Request::Settle { .. }
-            | Request::Discard { .. }
-            | Request::Resolve { .. }
-            | Request::Forget { .. }
-            | Request::Reject { .. }
-            | Request::Bind { .. }
-            | Request::Heartbeat { .. }
-            | Request::Challenge { .. }
-            | Request::UnlockSpans { .. }
-            | Request::Pause { .. }
-            | Request::Pin { .. } => {}
-            Request::UnlockAll { .. }
-            | Request::Scan { .. }
-            | Request::Stream { .. }
-            | Request::Read { .. }
+            Request::Tick(_)
+            | Request::Take(_)
+            | Request::Settle(_)
+            | Request::Discard(_)
+            | Request::Resolve(_)
+            | Request::Forget(_)
+            | Request::Reject(_)
+            | Request::Bind(_)
+            | Request::Heartbeat(_)
+            | Request::Challenge(_)
+            | Request::UnlockSpans(_)
+            | Request::Pause(_)
+            | Request::Pin(_) => {}
+            Request::UnlockAll(_)
+            | Request::Scan(_)
+            | Request::Stream(_)
+            | Request::Read(_)
             | Request::Unlocked(_)
-            | Request::IsHeld { .. }
-            | Request::Failures { .. }
-            | Request::Watch { .. }
-            | Request::Clear { .. } => {
+            | Request::IsHeld(_)
+            | Request::Failures(_)
+            | Request::Watch(_)
+            | Request::Clear(_) => {
                 return None;
             }
         }
@@ -82,10 +85,12 @@ pub(super) fn add_query(query: &[u8], footprint: &mut Footprint) -> Option<()> {
         let is_span = |claim: &Claim| matches!(claim.mode, Mode::Span(_));
         match wire::take::<Request>(&mut body)? {
             Request::Run(run) => run.steps.iter().for_each(|step| footprint.add_key(&step.key)),
-            Request::Read { claims, .. } if !claims.iter().any(is_span) => {
+            Request::Read(Read { claims, .. }) if !claims.iter().any(is_span) => {
                 claims.iter().for_each(|claim| footprint.add_key(&claim.key));
             }
-            Request::IsHeld { key, .. } | Request::Watch { key, .. } => footprint.add_key(&key),
+            Request::IsHeld(IsHeld { key, .. }) | Request::Watch(Watch { key, .. }) => {
+                footprint.add_key(&key)
+            }
             _ => return None,
         }
     }
@@ -103,7 +108,7 @@ mod tests {
     use super::*;
     use crate::bounds::KeyRange;
     use crate::machine::Machine;
-    use crate::wire::{Attempt, BatchHeader, Run, SPLIT_PREFIX, Step, StepKind};
+    use crate::wire::{Attempt, BatchHeader, Run, SPLIT_PREFIX, Step, StepKind, request};
 
     const ATTEMPT: Attempt = Attempt { started_ms: 0, router: 0, serial: 0, aborts: 0 };
 
@@ -114,7 +119,7 @@ mod tests {
     }
 
     /// Returns a batch in which `request` follows a write to the key `z`.
-    fn batch(request: Request) -> Vec<u8> {
+    fn batch(request: impl Into<Request>) -> Vec<u8> {
         let header = BatchHeader {
             anchor: Bytes::new(),
             router: 0,
@@ -124,14 +129,14 @@ mod tests {
             unix_ms: 0,
             retention_ms: 0,
         };
-        Class::INTERNAL.frame(&(Entry::Batch(header), run(StepKind::Command, "z"), request))
+        Class::INTERNAL.frame(&(Entry::Batch(header), run(StepKind::Command, "z"), request.into()))
     }
 
-    fn conflicts(entry: &[u8], request: Request) -> bool {
+    fn conflicts(entry: &[u8], request: impl Into<Request>) -> bool {
         let machine = engine::bare::disk_placeholder::<Machine>();
         let (mut written, mut read) = (Footprint::default(), Footprint::default());
         machine.command_footprint(entry, &mut written);
-        machine.query_footprint(&Class::INTERNAL.frame(&(Query::Batch, request)), &mut read);
+        machine.query_footprint(&Class::INTERNAL.frame(&(Query::Batch, request.into())), &mut read);
         written.conflicts_with(&read)
     }
 
@@ -142,14 +147,14 @@ mod tests {
             (batch(run(StepKind::Command, "a")), true),
             (batch(run(StepKind::Command, "b")), false),
             (batch(run(StepKind::Query, "a")), false),
-            (batch(Request::Unlock { keys: vec!["a".into()], attempt, has_committed }), true),
-            (batch(Request::UnlockAll { key: "b".into(), attempt, has_committed }), true),
+            (batch(request::Unlock { keys: vec!["a".into()], attempt, has_committed }), true),
+            (batch(request::UnlockAll { key: "b".into(), attempt, has_committed }), true),
             (Entry::RetireIfEmpty.encode().to_vec(), true),
             (SPLIT_PREFIX.to_vec(), true),
         ] {
             assert_eq!(conflicts(&entry, run(StepKind::Query, "a")), expected, "{entry:?}");
             let range = KeyRange::new(Bytes::new(), None);
-            assert!(conflicts(&entry, Request::Scan { range, query: Bytes::new(), limit: 1 }));
+            assert!(conflicts(&entry, request::Scan { range, query: Bytes::new(), limit: 1 }));
         }
     }
 }

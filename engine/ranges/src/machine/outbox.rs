@@ -101,7 +101,7 @@ impl Applier<'_> {
             }
             self.run_or_record(key, Origin::Timer(timer.name), command.into())?;
         }
-        Ok(Response::Cleaned(0))
+        Ok(Response::done())
     }
 
     /// Marks the first messages of sorted senders for a shipment: about `bytes`, at least one.

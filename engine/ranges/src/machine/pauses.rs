@@ -16,6 +16,7 @@ use crate::keys::{Space, first_path};
 use crate::plant::Plant;
 use crate::registry::PinnedRange;
 use crate::view::View;
+use crate::wire::request::{Deliver, Pause, Unlock, UnlockAll};
 use crate::wire::{self, Attempt, Holder, Request, Response, Version};
 
 impl Applier<'_> {
@@ -29,13 +30,14 @@ impl Applier<'_> {
         let must_wait = match request {
             Request::Run(run) => run.last_key.is_none(),
             Request::Part(part) => part.commit.is_some(),
-            Request::Unlock { has_committed, .. } | Request::UnlockAll { has_committed, .. } => {
+            Request::Unlock(Unlock { has_committed, .. })
+            | Request::UnlockAll(UnlockAll { has_committed, .. }) => {
                 *has_committed && !Plant::PauseAppliesLocks.is_enabled()
             }
-            Request::Forget { .. } => !Plant::PauseForgetsCommits.is_enabled(),
-            Request::Clear { .. } | Request::Fire { .. } => true,
-            Request::Deliver { messages, .. } => !messages.is_empty(),
-            Request::Pause { attempt, .. } => *attempt != holder.attempt,
+            Request::Forget(_) => !Plant::PauseForgetsCommits.is_enabled(),
+            Request::Clear(_) | Request::Fire(_) => true,
+            Request::Deliver(Deliver { messages, .. }) => !messages.is_empty(),
+            Request::Pause(Pause { attempt, .. }) => *attempt != holder.attempt,
             _ => false,
         };
         must_wait.then_some(holder)
@@ -73,7 +75,7 @@ impl Applier<'_> {
         let was_paused = self.end_pause(id)?;
         let (machine, items) = (&*self.machine, &self.machine.items);
         let Some(mut bounds) = machine.descriptor.bounds.clone().filter(|_| was_paused) else {
-            return Ok(Response::Aborted { horizon_ms: 0 });
+            return Ok(Response::pause_ended());
         };
         if let Some(end) = end.filter(|end| bounds.can_split_at(end)) {
             bounds.split_off(end, machine.group);

@@ -12,6 +12,7 @@ use super::{BATCH_REPLY_BYTES, are_within, outbox};
 use crate::bounds::Bounds;
 use crate::codec::with_enough_stack;
 use crate::registry::{History, Tally};
+use crate::wire::request::{Failures, IsHeld, Read, Resolve, Stream, Watch};
 use crate::wire::{
     self, Action, BatchReply, Claim, Class, ItemWriter, Mode, Request, Response, ServedWriter,
     Single, StepKind, Version,
@@ -79,7 +80,7 @@ impl ReadBatch<'_> {
                 return ReadBatch { locks: &Locks::default(), ..self }.answer(*request, responses);
             }
             // Its key only finds the range, and may be in transit.
-            Request::Stream { ref range, last_range: Some(_), .. } => {
+            Request::Stream(Stream { ref range, last_range: Some(_), .. }) => {
                 match self.own.reaches_end(range.end()) {
                     true => return self.scan(&request, responses),
                     false if is_owned => {
@@ -89,21 +90,21 @@ impl ReadBatch<'_> {
                 }
             }
             _ if !is_owned => Response::Moved,
-            Request::Scan { .. } | Request::Stream { .. } => return self.scan(&request, responses),
+            Request::Scan(_) | Request::Stream(_) => return self.scan(&request, responses),
             Request::Run(run) => match self.run(&Claim::of_steps(run.steps, &Mode::Shared))? {
                 Ok(replies) => Response::Finished(Ok(replies)),
                 Err(Response::Straddles) => locked(),
                 Err(refusal) => refusal,
             },
-            Request::Read { claims, since } => self.read(&claims, since)?,
-            Request::Watch { key, query } => self.watch(key, query)?,
-            Request::Failures { range } => {
+            Request::Read(Read { claims, since }) => self.read(&claims, since)?,
+            Request::Watch(Watch { key, query }) => self.watch(key, query)?,
+            Request::Failures(Failures { range }) => {
                 outbox::failures(self.executor.view, &range, self.own.end())?
             }
-            Request::IsHeld { key, attempt } => {
+            Request::IsHeld(IsHeld { key, attempt }) => {
                 Response::IsHeld(self.locks.is_held_by(&key, attempt))
             }
-            Request::Resolve { key, attempt } => {
+            Request::Resolve(Resolve { key, attempt }) => {
                 let found = receipts::read(self.executor.view, &key, ReceiptName::Attempt(attempt));
                 Response::Resolved { has_committed: matches!(found?, Some(Receipt::Committed)) }
             }
@@ -160,7 +161,7 @@ impl ReadBatch<'_> {
         };
         let error = interruption.at(0)?;
         Ok(Some(match request {
-            Request::Stream { .. } => Response::KeyFailed(key, error.fault),
+            Request::Stream(_) => Response::KeyFailed(key, error.fault),
             _ => Response::Finished(Err(error)),
         }))
     }

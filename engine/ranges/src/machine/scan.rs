@@ -11,6 +11,7 @@ use crate::keys::{Space, first_path, parse_path_into};
 use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
 use crate::rows::{Interruption, Rows};
 use crate::spans::Order;
+use crate::wire::request::Stream;
 use crate::wire::{Fault, ItemWriter, Request, StepKind};
 
 /// A request examines at most this many keys, so that no read runs for long.
@@ -38,15 +39,16 @@ type Stop = (Option<Bytes>, bool);
 
 impl<'a> Scan<'a> {
     pub(super) fn of(request: &'a Request) -> Option<Self> {
-        let (Request::Scan { range, query, limit } | Request::Stream { range, query, limit, .. }) =
-            request
-        else {
-            return None;
+        let (range, query, limit, order) = match request {
+            Request::Scan(scan) => (&scan.range, &scan.query, scan.limit, Order::Ascending),
+            Request::Stream(Stream { range, query, limit, last_range }) => {
+                let order = if last_range.is_some() { Order::Descending } else { Order::Ascending };
+                (range, query, *limit, order)
+            }
+            _ => return None,
         };
-        let descends = matches!(request, Request::Stream { last_range: Some(_), .. });
-        let order = if descends { Order::Descending } else { Order::Ascending };
-        let is_streamed = matches!(request, Request::Stream { .. });
-        Some(Self { range, query, limit: *limit, order, is_streamed })
+        let is_streamed = matches!(request, Request::Stream(_));
+        Some(Self { range, query, limit, order, is_streamed })
     }
 
     pub(super) fn run(

@@ -18,7 +18,7 @@ use crate::service::Service;
 use crate::storage::{MemoryStorage, Storage as _};
 use crate::wire::{
     Attempt, BatchHeader, BatchReply, Entry, Fault, Query, Release, ReleaseCause, Request,
-    ResetHorizons, Response, Run, Step, StepError, StepKind,
+    ResetHorizons, Response, Run, Step, StepError, StepKind, request,
 };
 
 const FORMAT_1: &str = include_str!("format-1.txt");
@@ -82,8 +82,8 @@ impl History {
         replies.reply(0).to_vec()
     }
 
-    fn call(&mut self, group: u64, request: Request) -> Response {
-        self.call_with_retention(group, request, 50)
+    fn call(&mut self, group: u64, request: impl Into<Request>) -> Response {
+        self.call_with_retention(group, request.into(), 50)
     }
 
     fn call_with_retention(&mut self, group: u64, request: Request, retention_ms: u64) -> Response {
@@ -110,8 +110,9 @@ impl History {
     }
 
     fn sums(&mut self) -> BTreeMap<Bytes, u8> {
-        let scan = Request::Scan { range: (..).into(), query: copy([0]), limit: 9 };
-        let (query, mut reply) = (Class::INTERNAL.frame(&(Query::Batch, scan)), Vec::new());
+        let scan = request::Scan { range: (..).into(), query: copy([0]), limit: 9 };
+        let (query, mut reply) =
+            (Class::INTERNAL.frame(&(Query::Batch, Request::from(scan))), Vec::new());
         self.open(LEFT).read(&query, &mut reply).unwrap();
         self.note("query", &query);
         self.note("reply", &reply);
@@ -160,7 +161,7 @@ fn history(panic_text: &'static str) -> History {
     node.store.adopt_part(GroupId(RIGHT), Path::new("")).unwrap();
     let receipt = Some((id, vec![copy([4])]));
     node.call(RIGHT, Request::Run(Run { holds_locks: true, receipt, ..add(1, "z", 6) }));
-    node.call(RIGHT, Request::Resolve { key: z.clone(), attempt: attempt(2) });
+    node.call(RIGHT, request::Resolve { key: z.clone(), attempt: attempt(2) });
 
     let cause = ReleaseCause::Begin(copy("m"));
     let with_old_node = Release { cause, page_bytes: 30, version_max: 0, unix_ms: 100 };
@@ -177,15 +178,15 @@ fn history(panic_text: &'static str) -> History {
     let late = node.call(LEFT, Request::Run(Run { holds_locks: true, ..add(2, "z", 1) }));
     assert!(matches!(late, Response::Aborted { .. }), "{late:?}");
     let error = StepError { position: 1, fault: Fault::Rejected(Bytes::new()) };
-    let repeated = node.call(LEFT, Request::Reject { key: z.clone(), id, error });
+    let repeated = node.call(LEFT, request::Reject { key: z.clone(), id, error });
     assert!(matches!(repeated, Response::Recorded(Ok(_))), "{repeated:?}");
     let keys = vec![copy("n\0")];
-    node.call(LEFT, Request::Unlock { keys, attempt: attempt(1), has_committed: true });
+    node.call(LEFT, request::Unlock { keys, attempt: attempt(1), has_committed: true });
     node.call(
         LEFT,
-        Request::UnlockAll { key: z.clone(), attempt: attempt(2), has_committed: false },
+        request::UnlockAll { key: z.clone(), attempt: attempt(2), has_committed: false },
     );
-    node.call(LEFT, Request::Forget { key: z.clone(), attempt: attempt(1) });
+    node.call(LEFT, request::Forget { key: z.clone(), attempt: attempt(1) });
     assert_eq!(node.sums(), [(copy("n\0"), 4), (z, 6)].into());
     assert_eq!(node.apply(LEFT, &Entry::RetireIfEmpty.encode()), [0]);
 
@@ -250,11 +251,11 @@ fn entry_format_3_and_the_stored_sums_are_stable() {
     let step = Step { position: 0, key: copy("z"), kind: StepKind::Clear, input: Bytes::new() };
     let clear = Run { steps: vec![step], last_key: Some(copy("zz")), ..add(6, "z", 0) };
     node.call(RIGHT + 1, Request::Run(clear));
-    let stopped = node.call(RIGHT + 1, Request::Clear { range: ("m"..).into() });
+    let stopped = node.call(RIGHT + 1, request::Clear { range: ("m"..).into() });
     assert!(matches!(stopped, Response::Scanned { is_locked: true, .. }), "{stopped:?}");
     node.note_state();
     let keys = vec![copy("z")];
-    node.call(RIGHT + 1, Request::Unlock { keys, attempt: attempt(6), has_committed: true });
+    node.call(RIGHT + 1, request::Unlock { keys, attempt: attempt(6), has_committed: true });
     assert_eq!(node.apply(RIGHT + 1, &Entry::Sweep { unix_ms: 200 }.encode()), [1]);
     assert_eq!(node.open(RIGHT + 1).info().bytes, 0);
     node.apply(LEFT, &Entry::Compare.encode());
@@ -358,8 +359,9 @@ fn stream(
     last_range: Option<&str>,
 ) -> Vec<Response> {
     let request =
-        Request::Stream { range, query: copy([0]), limit: 9, last_range: last_range.map(copy) };
-    let (query, mut reply) = (Class::INTERNAL.frame(&(Query::Batch, request)), Vec::new());
+        request::Stream { range, query: copy([0]), limit: 9, last_range: last_range.map(copy) };
+    let (query, mut reply) =
+        (Class::INTERNAL.frame(&(Query::Batch, Request::from(request))), Vec::new());
     node.open(group).read(&query, &mut reply).unwrap();
     node.note("query", &query);
     node.note("reply", &reply);

@@ -20,6 +20,10 @@ use crate::plant::Plant;
 use crate::rows::Written;
 use crate::spans::Span;
 use crate::storage::Change;
+use crate::wire::request::{
+    Bind, Challenge, Clear, Deliver, Discard, Fire, Forget, Heartbeat, Pause, Pin, Reject, Resolve,
+    Settle, Take, Unlock, UnlockAll, UnlockSpans,
+};
 use crate::wire::{
     self, Attempt, CallerId, Claim, Commit, Holder, Mode, Part, Request, Response, Run,
     ServedWriter, Single, Step, StepError, Verdict,
@@ -40,42 +44,44 @@ impl Applier<'_> {
                 Ok(Response::Straddles)
             }
             Request::Part(part) => self.serve_part(part, unix_ms),
-            Request::Resolve { key, attempt } => self.resolve(&key, attempt),
-            Request::Challenge { key, attempt, seen_ms } => {
+            Request::Resolve(Resolve { key, attempt }) => self.resolve(&key, attempt),
+            Request::Challenge(Challenge { key, attempt, seen_ms }) => {
                 let is_new = |ms| ms > seen_ms && ms + HEARTBEAT_AGE_MS_MAX > unix_ms;
                 match self.receipt(&key, ReceiptName::Attempt(attempt))? {
                     Some(Receipt::Alive(ms)) if is_new(ms) => Ok(Response::Alive(ms)),
                     _ => self.resolve(&key, attempt),
                 }
             }
-            Request::Heartbeat { key, attempt } => self.note_heartbeat(&key, attempt, unix_ms),
-            Request::Unlock { keys, attempt, has_committed } => {
+            Request::Heartbeat(Heartbeat { key, attempt }) => {
+                self.note_heartbeat(&key, attempt, unix_ms)
+            }
+            Request::Unlock(Unlock { keys, attempt, has_committed }) => {
                 let owned = keys.iter().take_while(|key| self.machine.descriptor.owns(key)).count();
                 keys[..owned]
                     .iter()
                     .try_for_each(|key| self.unlock(key, attempt, has_committed))?;
                 Ok(Response::Cleaned(owned))
             }
-            Request::UnlockSpans { range, attempt } => {
+            Request::UnlockSpans(UnlockSpans { range, attempt }) => {
                 let count = self.unlock_spans(&range, attempt)?.len();
                 let end = self.machine.descriptor.end().filter(|end| range.contains(end));
                 Ok(end.cloned().map_or(Response::Cleaned(count), Response::EndsAt))
             }
-            Request::UnlockAll { attempt, has_committed, .. } => {
+            Request::UnlockAll(UnlockAll { attempt, has_committed, .. }) => {
                 self.unlock_all(attempt, has_committed)
             }
-            Request::Forget { key, attempt } => {
+            Request::Forget(Forget { key, attempt }) => {
                 self.delete_receipt(&key, ReceiptName::Attempt(attempt))?;
                 Ok(Response::Cleaned(1))
             }
-            Request::Reject { key, id, error } => {
+            Request::Reject(Reject { key, id, error }) => {
                 if let Some(response) = self.earlier_outcome(&key, id)? {
                     return Ok(response);
                 }
                 self.record_outcome(&key, id, Err(error.clone()))?;
                 Ok(Response::Recorded(Err(error)))
             }
-            Request::Bind { key, id, commit_key } => {
+            Request::Bind(Bind { key, id, commit_key }) => {
                 if let Some(response) = self.earlier_outcome(&key, id)? {
                     return Ok(response);
                 }
@@ -83,28 +89,32 @@ impl Applier<'_> {
                 self.store_for_caller(&key, id, &receipt)?;
                 Ok(Response::CommitsAt(commit_key))
             }
-            Request::Clear { range } => self.clear_keys(&range),
-            Request::Pause { attempt, .. } => self.pause(attempt, unix_ms),
-            Request::Pin { end, attempt, life_ms, .. } => {
+            Request::Clear(Clear { range }) => self.clear_keys(&range),
+            Request::Pause(Pause { attempt, .. }) => self.pause(attempt, unix_ms),
+            Request::Pin(Pin { end, attempt, life_ms, .. }) => {
                 self.pin(attempt, end, (unix_ms, life_ms))
             }
-            Request::Tick { .. } if self.time_ms.is_none() => Ok(Response::needing_time()),
-            Request::Tick { .. } => Ok(Response::Cleaned(0)),
-            Request::Fire { key, attempt } => self.fire(&key, attempt, unix_ms),
-            Request::Take { senders, shipment, bytes } => self.take(&senders, &shipment, bytes),
-            Request::Deliver { shipment, messages } => self.deliver(&shipment, messages, unix_ms),
-            Request::Settle { senders, shipment, delivered } => {
+            Request::Tick(_) if self.time_ms.is_none() => Ok(Response::needing_time()),
+            Request::Tick(_) => Ok(Response::done()),
+            Request::Fire(Fire { key, attempt }) => self.fire(&key, attempt, unix_ms),
+            Request::Take(Take { senders, shipment, bytes }) => {
+                self.take(&senders, &shipment, bytes)
+            }
+            Request::Deliver(Deliver { shipment, messages }) => {
+                self.deliver(&shipment, messages, unix_ms)
+            }
+            Request::Settle(Settle { senders, shipment, delivered }) => {
                 self.settle(&senders, &shipment, delivered)
             }
-            Request::Discard { key, name } => {
+            Request::Discard(Discard { key, name }) => {
                 self.set(Space::Failures, path(&key, &name), None).map(|()| Response::Cleaned(1))
             }
-            Request::Scan { .. }
-            | Request::Failures { .. }
-            | Request::Watch { .. }
-            | Request::Stream { .. }
-            | Request::Read { .. }
-            | Request::IsHeld { .. }
+            Request::Scan(_)
+            | Request::Failures(_)
+            | Request::Watch(_)
+            | Request::Stream(_)
+            | Request::Read(_)
+            | Request::IsHeld(_)
             | Request::Unlocked(_) => Ok(Response::Moved),
         }
     }
@@ -125,7 +135,7 @@ impl Applier<'_> {
         let ms = match self.receipt(key, name)? {
             None => ms.max(1),
             Some(Receipt::Alive(earlier_ms)) => ms.max(earlier_ms + 1),
-            Some(_) => return Ok(Response::Cleaned(0)),
+            Some(_) => return Ok(Response::done()),
         };
         self.store_receipt(key, name, Some(attempt.started_ms), &Receipt::Alive(ms))?;
         Ok(Response::Alive(ms))

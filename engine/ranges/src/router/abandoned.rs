@@ -11,10 +11,10 @@ use bytes::Bytes;
 use engine::{GroupId, Op};
 
 use super::link::{LOCKED, Link, Route};
-use super::waiting::{release_all, release_unless_alive, resolution};
+use super::waiting::{release_all, release_unless_alive};
 use crate::error::Failure;
 use crate::plant::Plant;
-use crate::wire::{self, Attempt, Class, HOLDERS_MAX, Holder, Query, Request};
+use crate::wire::{self, Attempt, Class, HOLDERS_MAX, Holder, Query, request};
 
 /// The interval between two lists of the holders. Most locks end too soon to be in both.
 const POLL_MS: u64 = 250;
@@ -69,8 +69,8 @@ async fn release_if_committed(link: &Link, key: Bytes, holder: Holder) -> Result
     if Plant::CommittedLocksStay.is_enabled() {
         return Ok(());
     }
-    let question = Request::Resolve { key: holder.commit_key, attempt: holder.attempt };
-    if resolution(link.call(Route::UNLOGGED, question).await?)? {
+    let question = request::Resolve { key: holder.commit_key, attempt: holder.attempt };
+    if link.call(Route::UNLOGGED, question).await?.has_committed {
         release_all(link, key, holder.attempt, true).await?;
     }
     Ok(())

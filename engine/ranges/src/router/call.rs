@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use engine::RequestError;
 
-use super::link::{Call, Event, Link, Payload, RETRY_MS, Route, Wait};
+use super::link::{Call, Event, Link, Payload, RETRY_MS, Route, Wait, is_outage};
 use super::waiting::{PAUSE_MS_MAX, timeout_ms};
 use crate::counters::Count;
 use crate::error::Failure;
 use crate::limits::{ENTRY_BYTES_MAX, check_size};
-use crate::wire::{self, Attempt, Holder, Received, Request, Response};
+use crate::wire::reply::Reply;
+use crate::wire::{self, Attempt, Holder, Received, Request, Response, Typed, request};
 
 /// This many redirects are followed without a pause. More mean that the key is in transit.
 const PROMPT_REDIRECTS: u64 = 3;
@@ -18,6 +18,22 @@ const PROMPT_REDIRECTS: u64 = 3;
 const PAUSE_AGE_MS_MAX: u64 = 20_000;
 /// The cause of a timeout.
 pub(super) const NO_TIME: &str = "no majority of the nodes agrees on the time; check NTP";
+
+/// A request has had no effect, because forwarding has found no working leader for its range.
+pub(super) struct RangeDown;
+
+impl From<RangeDown> for Failure {
+    fn from(RangeDown: RangeDown) -> Self {
+        Self::Unavailable("the range has no leader".to_owned())
+    }
+}
+
+/// What a call does if its range is down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfDown {
+    Wait,
+    GiveUp,
+}
 
 impl Link {
     /// Has all later batches carry a time.
@@ -35,33 +51,61 @@ impl Link {
         if route.is_logged {
             return Ok(());
         }
-        match self.call(Route::INTERNAL, Request::Tick { key: key.clone() }).await {
+        match self.call(Route::INTERNAL, request::Tick { key: key.clone() }).await {
             Err(Failure::Uncertain) => Err(Failure::Unavailable("its range did not reply".into())),
-            result => result.map(drop),
+            result => result,
         }
     }
 
     /// Has the owner of the request's first key serve it once. Only after a failure that
     /// [may have been applied](Failure::may_have_been_applied) is its effect unknown.
-    pub(super) async fn call(&self, route: Route, request: Request) -> Result<Response, Failure> {
-        self.call_until(route, request, |_| false).await?.ok_or_else(Failure::unexpected_reply)
+    pub(super) async fn call<R: Reply>(
+        &self,
+        route: Route,
+        request: impl Into<Typed<R>>,
+    ) -> Result<R, Failure> {
+        R::decode(self.send(route, request.into().into(), IfDown::Wait).await??)
     }
 
-    /// Like [`Link::call`], but returns `None` after a refusal for which `gives_up` is true. The
-    /// request has then had no effect.
-    pub(super) async fn call_until(
+    /// Like [`Link::call`], with a choice for a range that is down.
+    pub(super) async fn try_call<R: Reply>(
+        &self,
+        route: Route,
+        request: impl Into<Typed<R>>,
+        if_down: IfDown,
+    ) -> Result<Result<R, RangeDown>, Failure> {
+        match self.send(route, request.into().into(), if_down).await? {
+            Ok(response) => R::decode(response).map(Ok),
+            Err(RangeDown) => Ok(Err(RangeDown)),
+        }
+    }
+
+    /// Makes several [calls](Link::call) at once.
+    pub(super) async fn call_all<R: Reply + 'static>(
+        &self,
+        route: Route,
+        requests: Vec<impl Into<Typed<R>> + 'static>,
+    ) -> Vec<Result<R, Failure>> {
+        let call = |request| {
+            let link = self.clone();
+            async move { link.call(route, request).await }
+        };
+        self.join(requests.into_iter().map(call).collect()).await
+    }
+
+    async fn send(
         &self,
         route: Route,
         request: Request,
-        gives_up: impl Fn(&RequestError) -> bool,
-    ) -> Result<Option<Response>, Failure> {
+        if_down: IfDown,
+    ) -> Result<Result<Response, RangeDown>, Failure> {
         let key = request.key().cloned().unwrap_or_default();
         let encoded = Bytes::from(wire::encode(&request));
-        let is_snapshot = matches!(request, Request::Pause { .. });
+        let is_snapshot = matches!(request, Request::Pause(_));
         drop(request);
         check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
             .map_err(Failure::TooLarge)?;
-        while route.is_logged && self.shared().is_isolated {
+        while route.is_logged && !self.shared().has_reached_cluster {
             self.sleep(RETRY_MS, "this node has not reached the others since its start").await?;
         }
         let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
@@ -88,9 +132,11 @@ impl Link {
                         Box::pin(self.provide_time(route, &key)).await?;
                         if std::mem::replace(&mut has_ticked, true) { RETRY_MS } else { 0 }
                     }
-                    response => return Ok(Some(response)),
+                    response => return Ok(Ok(response)),
                 },
-                Event::Refused(error) if gives_up(&error) => return Ok(None),
+                Event::Refused(error) if if_down == IfDown::GiveUp && is_outage(&error) => {
+                    return Ok(Err(RangeDown));
+                }
                 Event::Refused(error) => {
                     cause = error.to_string().into();
                     RETRY_MS
@@ -115,11 +161,11 @@ impl Link {
         seen.take_if(|(earlier, _)| *earlier != attempt);
         let waited_ms = now_ms - seen.get_or_insert((attempt, now_ms)).1;
         if waited_ms > timeout_ms(&holder) || unix_ms > holder.locked_ms + PAUSE_AGE_MS_MAX {
-            let request = Request::UnlockAll { key: key.clone(), attempt, has_committed: false };
+            let request = request::UnlockAll { key: key.clone(), attempt, has_committed: false };
             self.shared().counters.add(Count::ResolvedLocks);
             return match self.call(Route::INTERNAL, request).await {
                 // The request itself has had no effect.
-                Ok(_) | Err(Failure::Uncertain) => Ok(1),
+                Ok(()) | Err(Failure::Uncertain) => Ok(1),
                 Err(failure) => Err(failure),
             };
         }

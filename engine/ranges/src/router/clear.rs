@@ -6,7 +6,8 @@ use super::link::{Link, Route};
 use super::transaction::Transaction;
 use crate::bounds::{KeyRange, successor};
 use crate::error::{Error, Failure};
-use crate::wire::{Class, Request, Response, Step, StepKind};
+use crate::wire::reply::Cleared;
+use crate::wire::{Class, Step, StepKind, request};
 
 pub(super) async fn run(link: &Link, range: KeyRange) -> Result<(), Error<Bytes>> {
     let (mut rest, mut is_at_lock, mut has_begun) =
@@ -14,12 +15,11 @@ pub(super) async fn run(link: &Link, range: KeyRange) -> Result<(), Error<Bytes>
     while let Some(keys) = rest {
         let next = match std::mem::take(&mut is_at_lock) {
             true => Box::pin(clear_locked(link, keys.start().clone())).await,
-            false => match link.call(Route::INTERNAL, Request::Clear { range: keys }).await {
-                Ok(Response::Scanned { next, is_locked, .. }) => {
-                    is_at_lock = is_locked;
+            false => match link.call(Route::INTERNAL, request::Clear { range: keys }).await {
+                Ok(Cleared { next, is_next_locked }) => {
+                    is_at_lock = is_next_locked;
                     Ok(next)
                 }
-                Ok(_) => Err(Failure::unexpected_reply().into()),
                 Err(failure) => Err(failure.into()),
             },
         };

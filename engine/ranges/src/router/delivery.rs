@@ -10,15 +10,16 @@ use bytes::Bytes;
 use engine::{GroupId, NodeId, Op};
 use serde::de::DeserializeOwned;
 
-use super::link::{Link, RETRY_MS, Route, is_outage};
+use super::call::IfDown;
+use super::link::{Link, RETRY_MS, Route};
 use super::waiting::Waiter;
 use crate::error::Failure;
 use crate::outbox::Timer;
 use crate::plant::Plant;
 use crate::registry::AgendaHandle;
+use crate::wire::reply::{Delivered, Handled, OrLocked, Reply};
 use crate::wire::{
-    self, Attempt, ChannelInfo, Class, Message, OutboxPage, Query, Request, Response, Shipment,
-    Taken,
+    self, Attempt, ChannelInfo, Class, Message, OutboxPage, Query, Shipment, Taken, Typed, request,
 };
 
 /// The time for each step of a job that has many.
@@ -72,7 +73,7 @@ async fn fire(
     link.use_time().await?;
     let (attempt, mut is_waiting) = (link.shared().new_attempt(), false);
     let class = Class { may_use_reserve: frees_space, ..Class::INTERNAL };
-    let request = || Request::Fire { key: key.clone(), attempt };
+    let request = || request::Fire { key: key.clone(), attempt }.into();
     let on_lock = || {
         if !is_waiting && !Plant::LockedKeyHoldsUpTimers.is_enabled() {
             is_waiting = true;
@@ -84,7 +85,7 @@ async fn fire(
     if is_waiting {
         agenda.with(|it| it.end_lock_wait(key));
     }
-    result.map(drop)
+    result
 }
 
 /// Has the courier act on a change of the agenda before the job ends.
@@ -93,28 +94,24 @@ fn wake_courier(link: &Link, group: GroupId) {
 }
 
 /// Logs a request until no lock is in its way. Fails at once if its range is down.
-async fn call_on_unlocked(
+async fn call_on_unlocked<R: Reply>(
     link: &Link,
     class: Class,
     attempt: Attempt,
-    request: impl Fn() -> Request,
+    request: impl Fn() -> Typed<OrLocked<R>>,
     mut on_lock: impl FnMut(),
-) -> Result<Response, Failure> {
+) -> Result<R, Failure> {
     let (route, mut waiter) = (Route { class, is_logged: true }, None);
     loop {
-        let conflict = match link.call_until(route, request(), is_outage).await? {
-            Some(Response::Locked { conflict: Some(conflict), .. }) => conflict,
-            response => return response.ok_or_else(range_is_down),
+        let conflict = match link.try_call(route, request(), IfDown::GiveUp).await?? {
+            OrLocked::Served(reply) => return Ok(reply),
+            OrLocked::Locked(conflict) => conflict.ok_or_else(Failure::unexpected_reply)?,
         };
         on_lock();
         let key = request().key().cloned().unwrap_or_default();
         let waiter = waiter.get_or_insert_with(|| Waiter::new(link, key, attempt));
         Box::pin(waiter.pause(conflict, 0)).await?;
     }
-}
-
-fn range_is_down() -> Failure {
-    Failure::Unavailable("the range has no leader".to_owned())
 }
 
 async fn ship_all(
@@ -130,12 +127,9 @@ async fn ship_all(
         let mut attempt = link.shared().new_attempt();
         attempt.started_ms = attempt.started_ms.max(link.shared().shipment_horizon_ms);
         let shipment = Shipment { target: target.clone(), attempt };
-        let take = Request::Take { senders: first_of(rest), shipment: shipment.clone(), bytes };
-        let Response::Taken(Taken { senders, messages, blocked, version }) =
-            link.call(Route::INTERNAL, take).await?
-        else {
-            return Err(Failure::unexpected_reply());
-        };
+        let take = request::Take { senders: first_of(rest), shipment: shipment.clone(), bytes };
+        let Taken { senders, messages, blocked, version } =
+            link.call(Route::INTERNAL, take).await?;
         rest = &rest[senders..];
         if !messages.is_empty() {
             ship(link, shipment, messages, version).await?;
@@ -161,8 +155,8 @@ async fn probe(link: &Link, target: &Bytes) -> Result<(), Failure> {
     if is_down || link.shared().full_ranges.contains(&range) {
         let class = Class { may_use_reserve: false, ..Class::INTERNAL };
         let (route, tick) =
-            (Route { class, is_logged: true }, Request::Tick { key: target.clone() });
-        link.call_until(route, tick, is_outage).await?.ok_or_else(range_is_down)?;
+            (Route { class, is_logged: true }, request::Tick { key: target.clone() });
+        link.try_call(route, tick, IfDown::GiveUp).await??;
         link.shared().full_ranges.remove(&range);
     }
     Ok(())
@@ -203,7 +197,7 @@ async fn ship(
     settle(link, &shipment, &senders, delivered).await?;
     if delivered > 0 {
         let Shipment { target: key, attempt } = shipment;
-        let (own, forget) = (link.clone(), Request::Forget { key, attempt });
+        let (own, forget) = (link.clone(), request::Forget { key, attempt });
         link.spawn(STEP_TIMEOUT_MS, async move { drop(own.call(Route::INTERNAL, forget).await) });
     }
     Ok(())
@@ -216,12 +210,10 @@ async fn deliver(
     shipment: &Shipment,
     messages: Vec<Message>,
 ) -> Result<u64, Failure> {
-    let request = || Request::Deliver { shipment: shipment.clone(), messages: messages.clone() };
-    let Response::Delivered { count, horizon_ms } =
-        call_on_unlocked(link, class, shipment.attempt, request, || ()).await?
-    else {
-        return Err(Failure::unexpected_reply());
-    };
+    let request =
+        || request::Deliver { shipment: shipment.clone(), messages: messages.clone() }.into();
+    let Delivered { count, horizon_ms } =
+        call_on_unlocked(link, class, shipment.attempt, request, || ()).await?;
     let shared = &mut *link.shared();
     shared.shipment_horizon_ms = shared.shipment_horizon_ms.max(horizon_ms);
     Ok(count)
@@ -240,10 +232,8 @@ async fn settle(
 ) -> Result<(), Failure> {
     while !rest.is_empty() {
         let request =
-            Request::Settle { senders: rest.to_vec(), shipment: shipment.clone(), delivered };
-        let Response::Cleaned(count) = link.call(Route::INTERNAL, request).await? else {
-            return Err(Failure::unexpected_reply());
-        };
+            request::Settle { senders: rest.to_vec(), shipment: shipment.clone(), delivered };
+        let Handled(count) = link.call(Route::INTERNAL, request).await?;
         rest = &rest[count..];
     }
     Ok(())

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::link::{Link, Route};
 use crate::bounds::KeyRange;
 use crate::error::Failure;
-use crate::wire::{Failed, Request, Response};
+use crate::wire::reply::FailureList;
+use crate::wire::{Failed, request};
 
 /// A failed command, after its key and its name there.
 pub(crate) type FailedItem = (Bytes, Bytes, Failed);
@@ -21,11 +22,8 @@ pub(super) async fn list(link: &Link, keys: KeyRange) -> Result<Vec<FailedItem>,
         found.len() < ITEMS_MAX && bytes < BYTES_MAX
     };
     while let Some(range) = rest.filter(|_| has_room(&found)) {
-        let Response::Failures { items, next } =
-            link.call(Route::UNLOGGED, Request::Failures { range }).await?
-        else {
-            return Err(Failure::unexpected_reply());
-        };
+        let FailureList { items, next } =
+            link.call(Route::UNLOGGED, request::Failures { range }).await?;
         found.extend(items);
         rest = next.and_then(|next| keys.starting_at(next));
     }
@@ -33,5 +31,5 @@ pub(super) async fn list(link: &Link, keys: KeyRange) -> Result<Vec<FailedItem>,
 }
 
 pub(super) async fn discard(link: &Link, key: Bytes, name: Bytes) -> Result<(), Failure> {
-    link.call(Route::INTERNAL, Request::Discard { key, name }).await.map(drop)
+    link.call(Route::INTERNAL, request::Discard { key, name }).await
 }

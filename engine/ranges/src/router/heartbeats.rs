@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::link::{Link, Route};
 use crate::plant::Plant;
-use crate::wire::{Attempt, Request};
+use crate::wire::{Attempt, request};
 
 /// Well below the time after which a waiter challenges a holder.
 const INTERVAL_MS: u64 = 300;
@@ -54,7 +54,7 @@ pub(super) fn send_due(link: &Link) {
                 || it.awaited.as_ref().is_some_and(|key| shared.table.is_down(key));
             if !is_stalled {
                 requests
-                    .push(Request::Heartbeat { key: it.commit_key.clone(), attempt: it.attempt });
+                    .push(request::Heartbeat { key: it.commit_key.clone(), attempt: it.attempt });
             }
         }
         *due_ms = all.values().map(|schedule| schedule.due_ms).min().unwrap_or(now_ms);

@@ -102,7 +102,7 @@ impl<T> Jobs<T> {
     ) {
         let mut shared = self.link.shared();
         let is_logged = single.borrow().is_command;
-        if timeout_ms <= LAZY_MARGIN_MS || (is_logged && shared.is_isolated) {
+        if timeout_ms <= LAZY_MARGIN_MS || (is_logged && !shared.has_reached_cluster) {
             drop(shared);
             let future =
                 transaction::run(self.link.clone(), single.into_steps(), None, class, None);

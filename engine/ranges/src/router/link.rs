@@ -24,7 +24,7 @@ use crate::counters::Counters;
 use crate::error::Failure;
 use crate::range_table::RangeTable;
 use crate::registry::Registry;
-use crate::wire::{Attempt, Class, Query, Received, Request, Response, SINGLE_OVERHEAD_BYTES};
+use crate::wire::{Attempt, Class, Query, Received, SINGLE_OVERHEAD_BYTES};
 
 /// The pause after a range has refused a request.
 pub(super) const RETRY_MS: u64 = 10;
@@ -145,9 +145,9 @@ pub(super) struct Shared {
     /// Differs between all routers, also those of earlier processes.
     pub(super) router: u64,
     pub(super) node: u64,
-    /// The node has neither reached another nor led a group since its start, as before it has
-    /// joined. Logged calls wait here, because the outcome of a forwarded one would be unknown.
-    pub(super) is_isolated: bool,
+    /// The node has reached another or led a group since its start. Until then, as before it has
+    /// joined, logged calls wait here, because the outcome of a forwarded one would be unknown.
+    pub(super) has_reached_cluster: bool,
     pub(super) retention_ms: u64,
     pub(super) now_ms: u64,
     /// The agreed time. Until there is one, the node's own clock, by which nothing may expire.
@@ -308,19 +308,6 @@ impl Link {
         let results = Vec::from_iter(results.take().into_iter().flatten());
         assert_eq!(results.len(), count, "a job outlasts its children");
         results
-    }
-
-    /// Makes several [calls](Link::call) at once.
-    pub(super) async fn call_all(
-        &self,
-        route: Route,
-        requests: Vec<Request>,
-    ) -> Vec<Result<Response, Failure>> {
-        let call = |request| {
-            let link = self.clone();
-            async move { link.call(route, request).await }
-        };
-        self.join(requests.into_iter().map(call).collect()).await
     }
 
     /// Replies to the job's caller. The job then gets a new deadline, to clean up.

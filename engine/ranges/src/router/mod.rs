@@ -188,8 +188,8 @@ impl<T> Router<T> {
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
         {
             let shared = &mut *self.link.shared();
-            let is_first_poll = std::mem::replace(&mut shared.node, view.node().0) == 0;
-            shared.is_isolated = (is_first_poll || shared.is_isolated) && is_isolated(view);
+            shared.node = view.node().0;
+            shared.has_reached_cluster = shared.has_reached_cluster || !is_isolated(view);
             shared.set_clocks(now_ms, unix_ms);
             feeds::receive(shared);
             if now_ms >= self.next_new_ranges_ms && self.has_work() {

@@ -11,7 +11,8 @@ use super::snapshot::Cut;
 use super::transaction::Ending;
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
-use crate::wire::{Class, Request, Response, Run, Step};
+use crate::wire::reply::{OrLocked, ReadResult, Reply, Scanned};
+use crate::wire::{Class, Step, Typed, Verdict, request};
 
 /// After this many rounds that find a key locked or changed, the request takes locks.
 const ROUNDS_MAX: usize = 4;
@@ -33,18 +34,20 @@ pub(super) async fn at_one_instant(
         let is_one_range = requests.len() == 1 || Plant::ReadNotRepeated.is_enabled();
         let (mut all, mut is_valid, mut is_locked, mut has_moved) =
             (Vec::new(), true, false, false);
-        for response in link.call_all(route, requests).await {
-            match response? {
-                Response::Read { replies, version, is_unchanged } => {
+        for reply in link.call_all(route, requests).await {
+            let OrLocked::Served(result) = reply? else {
+                is_locked = true;
+                continue;
+            };
+            match result {
+                ReadResult::Replies { replies, version, is_unchanged } => {
                     link.shared().table.note_version(version);
                     all.extend(replies);
                     is_valid &= is_unchanged || is_one_range;
                 }
-                Response::Locked { .. } => is_locked = true,
-                Response::Straddles => has_moved = true,
-                Response::Stale(key) => return Ok(Some(Ending::Stale(key))),
-                Response::Finished(Err(error)) => return Err(error.into()),
-                _ => return Err(Failure::unexpected_reply().into()),
+                ReadResult::Straddles => has_moved = true,
+                ReadResult::Stale(key) => return Ok(Some(Ending::Stale(key))),
+                ReadResult::Failed(error) => return Err(error.into()),
             }
         }
         if is_valid && !is_locked && !has_moved {
@@ -58,14 +61,32 @@ pub(super) async fn at_one_instant(
     Ok(None)
 }
 
-fn requests(link: &Link, claims: &mut Claims) -> Vec<Request> {
+fn requests(link: &Link, claims: &mut Claims) -> Vec<request::Read> {
     let table = &link.shared().table;
     claims.cut_at_ranges(table);
-    let request = |group: Vec<usize>| Request::Read {
+    let request = |group: Vec<usize>| request::Read {
         since: table.version_at(claims[group[0]].key()),
         claims: group.into_iter().map(|index| claims[index].to_claim()).collect(),
     };
     claims.by_range(&Vec::from_iter(0..claims.len()), table).into_iter().map(request).collect()
+}
+
+/// The reply to queries in one range, or to a scan.
+pub(super) trait Reading: Reply {
+    /// Returns whether a lock has kept it from reading anything.
+    fn is_blocked(&self) -> bool;
+}
+
+impl Reading for OrLocked<Verdict> {
+    fn is_blocked(&self) -> bool {
+        matches!(self, Self::Locked(_))
+    }
+}
+
+impl Reading for Scanned {
+    fn is_blocked(&self) -> bool {
+        matches!(self, Self::BeforeLock(items, _) if items.is_empty())
+    }
 }
 
 /// The state that a read or a scan sees.
@@ -78,21 +99,20 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Serves a `Run` of one range, or a scan.
-    pub(super) async fn call(
+    pub(super) async fn call<R: Reading>(
         &self,
         link: &Link,
         class: Class,
-        request: impl Fn() -> Request,
-    ) -> Result<Response, Failure> {
+        request: impl Fn() -> Typed<R>,
+    ) -> Result<R, Failure> {
         let route = Route { class, is_logged: false };
         match self {
             Self::Current => link.call(route, request()).await,
             Self::Closure(session) => {
                 session.note_time(link.now_ms());
-                let response = Box::pin(call_for_closure(link, session, route, request)).await;
+                let reply = Box::pin(call_for_closure(link, session, route, request)).await;
                 session.note_time(link.now_ms());
-                response
+                reply
             }
             Self::Snapshot(cut) => Box::pin(cut.call(link, class, request())).await,
         }
@@ -109,21 +129,20 @@ impl Source {
 
 /// A lock often belongs to a transaction that has committed, so it is worth a short wait. But a
 /// closure that runs under locks does not wait, because the holder may be waiting for those.
-async fn call_for_closure(
+async fn call_for_closure<R: Reading>(
     link: &Link,
     session: &Session,
     route: Route,
-    request: impl Fn() -> Request,
-) -> Result<Response, Failure> {
+    request: impl Fn() -> Typed<R>,
+) -> Result<R, Failure> {
     for _ in (0..LOCK_WAITS_MAX).filter(|_| !session.holds_locks()) {
-        match link.call(route, request()).await? {
-            Response::Locked { .. } => {}
-            Response::Scanned { items, is_locked: true, .. } if items.is_empty() => {}
-            response => return Ok(response),
+        let reply = link.call(route, request()).await?;
+        if !reply.is_blocked() {
+            return Ok(reply);
         }
         link.sleep(link.commit_ms() / 2, LOCKED).await?;
     }
-    link.call(route, Request::Unlocked(Box::new(request()))).await
+    link.call(route, request().ignoring_locks()).await
 }
 
 /// Runs steps on a snapshot, or those of one key for a closure. The replies have their order.
@@ -143,12 +162,12 @@ pub(super) async fn run(
     let attempt = link.shared().new_attempt();
     let read = |steps: &[Step]| {
         let (link, source, steps) = (link.clone(), source.clone(), steps.to_vec());
-        let run = move || Request::Run(Run::alone(attempt, steps.clone()));
+        let run = move || request::Queries { attempt, steps: steps.clone() }.into();
         async move { source.call(&link, class, run).await }
     };
     let mut replies = Vec::new();
-    for response in link.join(steps.chunk_by(share_range).map(read).collect()).await {
-        let Response::Finished(verdict) = response? else {
+    for reply in link.join(steps.chunk_by(share_range).map(read).collect()).await {
+        let OrLocked::Served(verdict) = reply? else {
             return Err(Failure::unexpected_reply().into());
         };
         replies.extend(verdict?);

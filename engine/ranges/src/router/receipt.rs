@@ -8,8 +8,9 @@ use crate::error::Failure;
 use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::plant::Plant;
 use crate::request_id::RequestId;
+use crate::wire::reply::Decision;
 use crate::wire::{
-    Attempt, CallerId, Commit, Draft, Fault, Part, Request, Response, Step, StepError, Verdict,
+    Attempt, CallerId, Commit, Draft, Fault, Part, Step, StepError, Typed, Verdict, request,
 };
 
 /// The verdict that a commit stores.
@@ -44,10 +45,10 @@ impl Receipt {
     }
 
     /// Returns the request that must succeed before a commit at this key, if there is one.
-    pub(super) fn binding(&self, commit_key: &Bytes) -> Option<Request> {
+    pub(super) fn binding(&self, commit_key: &Bytes) -> Option<request::Bind> {
         let is_needed =
             !self.is_bound && self.key != commit_key && !Plant::ReceiptAtCommitKey.is_enabled();
-        is_needed.then(|| Request::Bind {
+        is_needed.then(|| request::Bind {
             key: self.key.clone(),
             id: self.id,
             commit_key: commit_key.clone(),
@@ -76,28 +77,24 @@ impl Receipt {
     pub(super) async fn reject(&self, link: &Link, error: StepError) -> Result<Verdict, Failure> {
         let mut key = self.key.clone();
         loop {
-            let request = match is_verdict(&error) {
-                true => Request::Reject { key, id: self.id, error: error.clone() },
-                false => self.lookup(key),
+            let request: Typed<_> = match is_verdict(&error) {
+                true => request::Reject { key, id: self.id, error: error.clone() }.into(),
+                false => self.lookup(key).into(),
             };
             match link.call(Route::INTERNAL, request).await? {
-                Response::CommitsAt(commit_key) => key = commit_key,
-                Response::Finished(Ok(_)) => return Ok(Err(error)),
-                response => return recorded(response),
+                Decision::CommitsAt(commit_key) => key = commit_key,
+                Decision::Finished(Ok(_)) => return Ok(Err(error)),
+                Decision::Recorded(verdict) => return verdict,
+                _ => return Err(Failure::unexpected_reply()),
             }
         }
     }
 
     /// Returns an empty commit, which reports the receipt under `key` and stores none.
-    fn lookup(&self, key: Bytes) -> Request {
+    fn lookup(&self, key: Bytes) -> Part {
         let receipt = Some((self.id, None));
         let commit = Some(Commit { holds_locks: false, is_recorded: false, receipt });
-        Request::Part(Part {
-            attempt: Attempt::default(),
-            commit_key: key,
-            claims: Vec::new(),
-            commit,
-        })
+        Part { attempt: Attempt::default(), commit_key: key, claims: Vec::new(), commit }
     }
 }
 
@@ -107,15 +104,5 @@ pub(super) fn is_verdict(error: &StepError) -> bool {
     match error.fault {
         Fault::Rejected(_) | Fault::Malformed(_) | Fault::Panicked(_) | Fault::TooLarge(_) => true,
         Fault::Backlog(_) | Fault::NoTime => false,
-    }
-}
-
-/// Returns the outcome of a caller's ID.
-pub(super) fn recorded(response: Response) -> Result<Verdict, Failure> {
-    match response {
-        Response::Recorded(verdict) => Ok(verdict),
-        Response::Expired => Err(Failure::Expired),
-        Response::IdReused => Err(Failure::InvalidId("it was first used with other keys".into())),
-        _ => Err(Failure::unexpected_reply()),
     }
 }

@@ -8,10 +8,11 @@ use super::link::Link;
 use super::transaction::Transaction;
 use super::{EncodedPage, Output, Scan};
 use crate::bounds::KeyRange;
-use crate::error::{Error, Failure};
+use crate::error::Error;
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::spans::Order;
-use crate::wire::{Request, Response, Step, StepError, StepKind};
+use crate::wire::reply::Scanned;
+use crate::wire::{Step, StepError, StepKind, request};
 
 /// A page ends once it has this size.
 const PAGE_BYTES: usize = 4 << 20;
@@ -77,24 +78,21 @@ async fn read_range(
             let (range, query, last_range) =
                 (range.clone(), scan.query.clone(), last_range.clone());
             match scan.is_streamed {
-                true => Request::Stream { range, query, limit, last_range },
-                false => Request::Scan { range, query, limit },
+                true => request::Stream { range, query, limit, last_range }.into(),
+                false => request::Scan { range, query, limit }.into(),
             }
         };
         return Ok(match scan.source.call(link, scan.class, request).await? {
-            Response::Scanned { items, next: Some(key), is_locked: true } => {
-                Part::BeforeLock(items, key)
-            }
-            Response::Scanned { items, next, .. } => Part::Items(items, next),
-            Response::EndsAt(end) => {
+            Scanned::BeforeLock(items, key) => Part::BeforeLock(items, key),
+            Scanned::Items(items, next) => Part::Items(items, next),
+            Scanned::EndsAt(end) => {
                 lowest = end;
                 continue;
             }
-            Response::KeyFailed(key, fault) => {
+            Scanned::KeyFailed(key, fault) => {
                 Part::Failed(key, StepError { position: 0, fault }.into())
             }
-            Response::Finished(Err(error)) => return Err(error.into()),
-            _ => return Err(Failure::unexpected_reply().into()),
+            Scanned::Failed(error) => return Err(error.into()),
         });
     }
 }

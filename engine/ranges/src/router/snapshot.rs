@@ -13,14 +13,15 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use engine::GroupId;
 
-use super::link::{Link, RETRY_MS, Route, is_outage};
-use super::waiting::resolution;
+use super::call::{IfDown, RangeDown};
+use super::link::{Link, RETRY_MS, Route};
 use crate::bounds::{Bounds, HOME, is_before};
 use crate::error::Failure;
 use crate::registry::{PIN_LEASE_MS, PinLimit};
+use crate::wire::reply::{OrLocked, Paused, Pinned, ReadResult, Reply, Resolution};
 use crate::wire::{
-    self, Attempt, BatchReply, Claim, Class, Mode, PinnedBatch, Query, Request, Response,
-    SnapshotId,
+    self, Attempt, BatchReply, Claim, Class, Mode, PinnedBatch, Query, Request, SnapshotId, Typed,
+    request,
 };
 
 /// After a snapshot, a router leaves writes alone for this many times as long as its pause.
@@ -109,13 +110,13 @@ async fn probe(link: &Link) -> Result<(), Failure> {
     loop {
         let starts = link.shared().table.starts_within(&Bytes::new(), None);
         let ends = starts.iter().skip(1).cloned().map(Some).chain([None]);
-        let read = |(start, end): (&Bytes, _)| Request::Read {
+        let read = |(start, end): (&Bytes, _)| request::Read {
             claims: vec![Claim::new(start.clone(), Mode::Span(end))],
             since: None,
         };
-        let responses = link.call_all(Route::UNLOGGED, starts.iter().zip(ends).map(read).collect());
-        let responses: Vec<_> = responses.await.into_iter().collect::<Result<_, _>>()?;
-        if !responses.iter().any(|response| matches!(response, Response::Straddles)) {
+        let replies = link.call_all(Route::UNLOGGED, starts.iter().zip(ends).map(read).collect());
+        let replies: Vec<_> = replies.await.into_iter().collect::<Result<_, _>>()?;
+        if !replies.iter().any(|reply| matches!(reply, OrLocked::Served(ReadResult::Straddles))) {
             return Ok(());
         }
     }
@@ -136,15 +137,15 @@ async fn try_create(
     let mut cut = Cut { id, life_ms, time_ms, expires_ms: u64::MAX, ranges };
     let pin = |CutRange { bounds, .. }: &CutRange| {
         let (key, end) = (bounds.start().clone(), bounds.end().cloned());
-        Request::Pin { key, end, attempt: id, life_ms }
+        request::Pin { key, end, attempt: id, life_ms }
     };
-    let responses = call_unless_down(link, cut.ranges.iter().map(pin).collect()).await?;
+    let replies = call_unless_down(link, cut.ranges.iter().map(pin).collect()).await?;
     let now_ms = link.now_ms();
     link.shared().latest_snapshot.next_pause_ms =
         now_ms + GAP_MS_MIN.max(GAP_RATIO * (now_ms - paused_ms).min(1000));
     let mut holders = Vec::new();
-    for response in responses {
-        let Some(Response::Pinned(found)) = response else { return Ok(None) };
+    for reply in replies {
+        let Ok(Pinned::Holders(found)) = reply else { return Ok(None) };
         holders.push(found);
     }
     paused.clear();
@@ -153,8 +154,9 @@ async fn try_create(
     let probes = cut.ranges.iter().map(|range| (&id, range.bounds.start()));
     let resolve = |(attempt, key): (&Attempt, &Bytes)| {
         let (link, attempt) = (link.clone(), *attempt);
-        let query = cut.query(Class::INTERNAL, &Request::Resolve { key: key.clone(), attempt });
-        async move { Ok((attempt, resolution(read_pin(&link, query).await?)?)) }
+        let query =
+            cut.query(Class::INTERNAL, request::Resolve { key: key.clone(), attempt }.into());
+        async move { Ok((attempt, read_pin::<Resolution>(&link, query).await?.has_committed)) }
     };
     let outcomes =
         link.join(commit_keys.iter().chain(probes).map(resolve).collect()).await.into_iter();
@@ -180,9 +182,9 @@ async fn pause_all(
     let (mut latest, mut keys, mut paused_ms) = (BTreeMap::new(), vec![Bytes::new()], None);
     loop {
         paused.extend(keys.iter().cloned());
-        let requests = keys.into_iter().map(|key| Request::Pause { key, attempt }).collect();
-        for response in call_unless_down(link, requests).await? {
-            let Some(Response::HasPaused(version, bounds)) = response else { return Ok(None) };
+        let requests = keys.into_iter().map(|key| request::Pause { key, attempt }).collect();
+        for reply in call_unless_down(link, requests).await? {
+            let Ok(Paused(version, bounds)) = reply else { return Ok(None) };
             // A paused range can still absorb a page of a merge.
             if latest.get(&version.range).is_none_or(|(index, _)| *index <= version.index) {
                 latest.insert(version.range, (version.index, bounds));
@@ -219,13 +221,13 @@ fn keys_between(link: &Link, ranges: &[CutRange]) -> Option<Vec<Bytes>> {
     Some(keys)
 }
 
-async fn call_unless_down(
+async fn call_unless_down<R: Reply + 'static>(
     link: &Link,
-    all: Vec<Request>,
-) -> Result<Vec<Option<Response>>, Failure> {
+    all: Vec<impl Into<Typed<R>> + 'static>,
+) -> Result<Vec<Result<R, RangeDown>>, Failure> {
     let call = |request| {
         let link = link.clone();
-        async move { link.call_until(Route::INTERNAL, request, is_outage).await }
+        async move { link.try_call(Route::INTERNAL, request, IfDown::GiveUp).await }
     };
     link.join(all.into_iter().map(call).collect()).await.into_iter().collect()
 }
@@ -234,7 +236,7 @@ async fn call_unless_down(
 fn abandon(link: &Link, attempt: Attempt, paused: Vec<Bytes>) {
     for key in paused {
         let (own, request) =
-            (link.clone(), Request::UnlockAll { key, attempt, has_committed: false });
+            (link.clone(), request::UnlockAll { key, attempt, has_committed: false });
         // After a failure, the next writer ends the pause.
         link.spawn(
             RELEASE_TIMEOUT_MS,
@@ -279,21 +281,21 @@ impl Cut {
     }
 
     /// Serves an unlogged request on the pinned state of its first key.
-    pub(super) async fn call(
+    pub(super) async fn call<R: Reply>(
         &self,
         link: &Link,
         class: Class,
-        request: Request,
-    ) -> Result<Response, Failure> {
+        request: Typed<R>,
+    ) -> Result<R, Failure> {
         if link.now_ms() >= self.expires_ms {
             let cause = format!("its life of {} ms has ended", self.life_ms);
             return Err(Failure::SnapshotExpired(cause));
         }
-        read_pin(link, self.query(class, &request)).await
+        read_pin(link, self.query(class, request.into())).await
     }
 
     /// Returns the group that was pinned, and the query for its pin.
-    fn query(&self, class: Class, request: &Request) -> (GroupId, Bytes) {
+    fn query(&self, class: Class, request: Request) -> (GroupId, Bytes) {
         let key = request.key().cloned().unwrap_or_default();
         let CutRange { group, committed, .. } = &self.ranges[self.index_of(&key)];
         let (snapshot, committed) = (SnapshotId(self.id), committed.clone());
@@ -308,7 +310,7 @@ impl Cut {
 }
 
 /// Asks one node after another, until one has the pin.
-async fn read_pin(link: &Link, (group, query): (GroupId, Bytes)) -> Result<Response, Failure> {
+async fn read_pin<R: Reply>(link: &Link, (group, query): (GroupId, Bytes)) -> Result<R, Failure> {
     let (mut choice, mut missed_ms, mut limit) = (0, None, None::<PinLimit>);
     loop {
         let Some(outcome) = link.read_on_any(group, choice, query.clone()).await? else {
@@ -329,7 +331,7 @@ async fn read_pin(link: &Link, (group, query): (GroupId, Bytes)) -> Result<Respo
         limit = limit.or_else(|| PinLimit::of_reply(&reply));
         match wire::decode::<BatchReply>(&reply) {
             Some(BatchReply::Served { mut responses, .. }) => {
-                return responses.pop().ok_or_else(Failure::unexpected_reply);
+                return R::decode(responses.pop().ok_or_else(Failure::unexpected_reply)?);
             }
             Some(BatchReply::TooNew) => {
                 return Err(Failure::TooNew(

@@ -7,7 +7,8 @@ use super::link::{Link, Route};
 use crate::bounds::{KeyRange, is_before};
 use crate::error::Failure;
 use crate::range_table::RangeTable;
-use crate::wire::{Attempt, Request, Response};
+use crate::wire::reply::{Handled, RangeEnd};
+use crate::wire::{Attempt, request};
 
 /// The locks that seem to lie in one range.
 enum Portion {
@@ -59,21 +60,19 @@ async fn unlock_keys(
     while let Some(first) = rest.first() {
         let end = link.shared().table.end_after(first).cloned();
         let keys = rest[..rest.partition_point(|key| is_before(key, end.as_ref()))].to_vec();
-        match link.call(Route::INTERNAL, Request::Unlock { keys, attempt, has_committed }).await? {
-            Response::Cleaned(count) => rest = &rest[count..],
-            _ => return Err(Failure::unexpected_reply()),
-        }
+        let request = request::Unlock { keys, attempt, has_committed };
+        let Handled(count) = link.call(Route::INTERNAL, request).await?;
+        rest = &rest[count..];
     }
     Ok(())
 }
 
 async fn unlock_spans(link: &Link, mut rest: KeyRange, attempt: Attempt) -> Result<(), Failure> {
     loop {
-        let request = Request::UnlockSpans { range: rest.clone(), attempt };
+        let request = request::UnlockSpans { range: rest.clone(), attempt };
         match link.call(Route::INTERNAL, request).await? {
-            Response::Cleaned(_) => return Ok(()),
-            Response::EndsAt(end) => rest = KeyRange::new(end, rest.end().cloned()),
-            _ => return Err(Failure::unexpected_reply()),
+            RangeEnd(None) => return Ok(()),
+            RangeEnd(Some(end)) => rest = KeyRange::new(end, rest.end().cloned()),
         }
     }
 }

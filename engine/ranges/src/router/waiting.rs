@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
-use super::link::{LOCKED, Link, Route, is_outage};
+use super::call::{IfDown, RangeDown};
+use super::link::{LOCKED, Link, Route};
 use crate::counters::Count;
 use crate::error::Failure;
 use crate::plant::Plant;
-use crate::wire::{Attempt, Conflict, Holder, Request, Response};
+use crate::wire::reply::{Challenged, IsStillHeld};
+use crate::wire::{Attempt, Conflict, Holder, request};
 
 /// A waiter challenges a holder after this long. Each abort doubles the time of the next attempt.
 const LOCK_TIMEOUT_MS: u64 = 1000;
@@ -113,9 +115,10 @@ impl Waiter {
     /// Pauses, and then asks without the log.
     async fn is_still_held(&self, holder: &Holder, pause_ms: u64) -> Result<bool, Failure> {
         self.link.sleep(pause_ms.max(1), LOCKED).await?;
-        let request = Request::IsHeld { key: self.key.clone(), attempt: holder.attempt };
-        match self.link.call_until(Route::UNLOGGED, request, is_outage).await {
-            Ok(response) => Ok(matches!(response, Some(Response::IsHeld(true)))),
+        let request = request::IsHeld { key: self.key.clone(), attempt: holder.attempt };
+        match self.link.try_call(Route::UNLOGGED, request, IfDown::GiveUp).await {
+            Ok(Ok(IsStillHeld(is_held))) => Ok(is_held),
+            Ok(Err(RangeDown)) => Ok(false),
             Err(Failure::Unavailable(_)) => Err(Failure::Unavailable(LOCKED.to_owned())),
             Err(failure) => Err(failure),
         }
@@ -170,12 +173,12 @@ pub(super) async fn release_unless_alive(
     let (attempt, commit_key, mut has_committed) =
         (holder.attempt, holder.commit_key.clone(), false);
     if !Plant::StaleLockDropped.is_enabled() {
-        let request = Request::Challenge { key: commit_key, attempt, seen_ms };
-        match link.call_until(Route::INTERNAL, request, is_outage).await? {
-            Some(Response::Alive(at_ms)) => return Ok(Some(at_ms)),
-            Some(response) => has_committed = resolution(response)?,
+        let request = request::Challenge { key: commit_key, attempt, seen_ms };
+        match link.try_call(Route::INTERNAL, request, IfDown::GiveUp).await? {
+            Ok(Challenged::Alive(at_ms)) => return Ok(Some(at_ms)),
+            Ok(Challenged::Resolved(resolution)) => has_committed = resolution.has_committed,
             // The holder may have met this outage too, and released the lock.
-            None => return link.sleep(PAUSE_MS_MAX, LOCKED).await.map(|()| None),
+            Err(RangeDown) => return link.sleep(PAUSE_MS_MAX, LOCKED).await.map(|()| None),
         }
     }
     release_all(link, key, attempt, has_committed).await.map(|()| None)
@@ -189,13 +192,5 @@ pub(super) async fn release_all(
     has_committed: bool,
 ) -> Result<(), Failure> {
     link.shared().counters.add(Count::ResolvedLocks);
-    link.call(Route::INTERNAL, Request::UnlockAll { key, attempt, has_committed }).await.map(drop)
-}
-
-/// Returns whether a resolved attempt has committed. If not, it never will.
-pub(super) fn resolution(response: Response) -> Result<bool, Failure> {
-    match response {
-        Response::Resolved { has_committed } => Ok(has_committed),
-        _ => Err(Failure::unexpected_reply()),
-    }
+    link.call(Route::INTERNAL, request::UnlockAll { key, attempt, has_committed }).await
 }

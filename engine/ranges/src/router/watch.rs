@@ -13,8 +13,9 @@ use super::{Completion, Output};
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
+use crate::wire::reply::{OrLocked, Reply as _, Watched};
 use crate::wire::{
-    self, BatchReply, Class, Fault, Request, Response, Step, StepError, Version, verdict_digest,
+    self, BatchReply, Class, Fault, Request, Step, StepError, Version, request, verdict_digest,
 };
 
 /// A query or a command that may wait for its key.
@@ -84,7 +85,7 @@ pub(crate) fn digest_of(result: Result<&Bytes, &Error<Bytes>>) -> Option<u128> {
 async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
     let Waiting { step, class, timeout_ms, .. } = waiting;
     link.set_timeout(*timeout_ms);
-    let request = || Request::Watch { key: step.key.clone(), query: Some(step.input.clone()) };
+    let request = || request::Watch { key: step.key.clone(), query: Some(step.input.clone()) };
     let (listener, mut seen) = (Listener::new(link, &step.key), None);
     loop {
         link.set_timeout(*timeout_ms);
@@ -97,13 +98,15 @@ async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
             }
             _ => None,
         };
-        let response = match direct {
-            Some(response) => response,
+        let watched = match direct {
+            Some(watched) => OrLocked::Served(watched),
             None => link.call(Route { class: *class, is_logged: false }, request()).await?,
         };
-        let (reply, version) = match response {
-            Response::Watched(reply, version) => (reply.map_err(Error::from), Some(version)),
-            _ => (Box::pin(read_locked(link, waiting)).await, None),
+        let (reply, version) = match watched {
+            OrLocked::Served(Watched(reply, version)) => {
+                (reply.map_err(Error::from), Some(version))
+            }
+            OrLocked::Locked(_) => (Box::pin(read_locked(link, waiting)).await, None),
         };
         if digest_of(reply.as_ref()).is_none_or(|digest| Some(digest) != last) {
             return reply;
@@ -122,18 +125,17 @@ async fn read_directly(
     link: &Link,
     (node, oldest): (NodeId, Version),
     class: Class,
-    request: Request,
-) -> Result<Option<Response>, Failure> {
-    let query = class.frame(&(link.shared().read_header(false), request));
+    request: request::Watch,
+) -> Result<Option<Watched>, Failure> {
+    let query = class.frame(&(link.shared().read_header(false), Request::from(request)));
     let reply = link.read_on(node, GroupId(oldest.range), query.into()).await?;
     let Some(BatchReply::Served { mut responses, .. }) =
         reply.ok().and_then(|it| wire::decode(&it))
     else {
         return Ok(None);
     };
-    let is_recent =
-        |it: &Response| matches!(it, Response::Watched(_, at) if at.index >= oldest.index);
-    Ok(responses.pop().filter(is_recent))
+    let watched = responses.pop().and_then(Watched::from_response);
+    Ok(watched.filter(|Watched(_, version)| version.index >= oldest.index))
 }
 
 async fn read_locked(link: &Link, Waiting { step, class, .. }: &Waiting) -> Reply {
@@ -186,8 +188,9 @@ async fn write_when_ready(
         // A feed that has begun after the probe may be that of the key's former range.
         let mut is_covered = was_attached;
         while !is_covered {
-            let probe = Request::Watch { key: step.key.clone(), query: None };
-            let Response::Watched(_, version) = link.call(Route::UNLOGGED, probe).await? else {
+            let probe = request::Watch { key: step.key.clone(), query: None };
+            let OrLocked::Served(Watched(_, version)) = link.call(Route::UNLOGGED, probe).await?
+            else {
                 return Err(Failure::unexpected_reply().into());
             };
             is_covered = listener.attach(version);

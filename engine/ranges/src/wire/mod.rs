@@ -6,7 +6,10 @@ mod encoding;
 mod in_place;
 mod outbox;
 mod replica;
-mod requests;
+pub(crate) mod reply;
+pub(crate) mod request;
+mod response;
+mod steps;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,9 +30,10 @@ pub(crate) use self::outbox::{
     Subscriber, Taken,
 };
 pub(crate) use self::replica::{Condition, Digest, MergeState, Scrubbed};
-pub(crate) use self::requests::{
-    Attempt, CallerId, Conflict, Fault, Holder, Request, Response, Run, Step, StepError, StepKind,
-    Verdict,
+pub(crate) use self::request::{Request, Typed};
+pub(crate) use self::response::Response;
+pub(crate) use self::steps::{
+    Attempt, CallerId, Conflict, Fault, Holder, Run, Step, StepError, StepKind, Verdict,
 };
 use crate::bounds::Bounds;
 use crate::keys::Space;

@@ -27,8 +27,8 @@ fn part(serial: u64, claims: Vec<Claim>, commit: Option<Commit>) -> Request {
     Request::Part(Part { attempt: attempt(serial), commit_key: copy("b"), claims, commit })
 }
 
-pub(super) fn ask(node: &mut History, query: Query, request: Request) -> Response {
-    let (query, mut reply) = (Class::INTERNAL.frame(&(query, request)), Vec::new());
+pub(super) fn ask(node: &mut History, query: Query, request: impl Into<Request>) -> Response {
+    let (query, mut reply) = (Class::INTERNAL.frame(&(query, request.into())), Vec::new());
     node.open(LEFT).read(&query, &mut reply).unwrap();
     node.note("query", &query);
     node.note("reply", &reply);
@@ -56,10 +56,10 @@ fn claims_and_pauses_are_stable() {
     assert_matches!(node.call(LEFT, part(2, claims, None)), Response::Claimed { count: 3, .. });
     let phantom = vec![check("c", 0), write("o", 1)];
     assert_matches!(node.call(LEFT, part(3, phantom, None)), Response::Claimed { count: 1, .. });
-    let bind = Request::Bind { key: copy("z"), id, commit_key: b.clone() };
+    let bind = request::Bind { key: copy("z"), id, commit_key: b.clone() };
     assert_matches!(node.call(LEFT, bind), Response::CommitsAt(_));
-    node.call(LEFT, Request::Heartbeat { key: b.clone(), attempt: attempt(3) });
-    let challenge = Request::Challenge { key: b.clone(), attempt: attempt(3), seen_ms: 0 };
+    node.call(LEFT, request::Heartbeat { key: b.clone(), attempt: attempt(3) });
+    let challenge = request::Challenge { key: b.clone(), attempt: attempt(3), seen_ms: 0 };
     assert_matches!(node.call(LEFT, challenge), Response::Alive(100));
     let receipt = Some((id, Some(Ok(vec![None, Some(copy([1]))]))));
     let commit = Commit { holds_locks: true, is_recorded: true, receipt };
@@ -68,9 +68,9 @@ fn claims_and_pauses_are_stable() {
         Response::Finished(Ok(_))
     );
 
-    let is_held = Request::IsHeld { key: copy("o"), attempt: attempt(2) };
+    let is_held = request::IsHeld { key: copy("o"), attempt: attempt(2) };
     assert_matches!(ask(node, Query::Batch, is_held), Response::IsHeld(true));
-    let read = Request::Read { claims: vec![check("b", 2)], since: None };
+    let read = request::Read { claims: vec![check("b", 2)], since: None };
     assert_matches!(ask(node, Query::Batch, read), Response::Read { .. });
     let read_d = || {
         let claim = Claim { actions: action(StepKind::Query, 0), ..check("d", 0) };
@@ -79,16 +79,16 @@ fn claims_and_pauses_are_stable() {
     let unlocked = ask(node, Query::Batch, Request::Unlocked(Box::new(read_d())));
     assert_matches!(unlocked, Response::Finished(Ok(replies)) if replies[0] == [0][..]);
 
-    let pause = Request::Pause { key: b.clone(), attempt: attempt(4) };
+    let pause = request::Pause { key: b.clone(), attempt: attempt(4) };
     assert_matches!(node.call(LEFT, pause), Response::HasPaused(..));
     let keys = || vec![copy("c"), copy("d")];
-    let unlock = || Request::Unlock { keys: keys(), attempt: attempt(2), has_committed: true };
+    let unlock = || request::Unlock { keys: keys(), attempt: attempt(2), has_committed: true };
     assert_matches!(node.call(LEFT, unlock()), Response::Paused(_));
     node.open(LEFT).snapshot().unwrap().for_each(|chunk| node.note("chunk", &chunk.unwrap()));
-    let pin = Request::Pin { key: b, end: None, attempt: attempt(4), life_ms: 500 };
+    let pin = request::Pin { key: b, end: None, attempt: attempt(4), life_ms: 500 };
     assert_matches!(node.call(LEFT, pin), Response::Pinned(holders) if holders.len() == 1);
     assert_matches!(node.call(LEFT, unlock()), Response::Cleaned(2));
-    let spans = Request::UnlockSpans { range: KeyRange::all(), attempt: attempt(2) };
+    let spans = request::UnlockSpans { range: KeyRange::all(), attempt: attempt(2) };
     assert_matches!(node.call(LEFT, spans), Response::Cleaned(1));
     let (snapshot, committed) = (SnapshotId(attempt(4)), vec![attempt(2)]);
     let pinned = ask(
@@ -112,13 +112,13 @@ fn the_locks_and_receipts_of_format_1_keep_their_meaning() {
     node.call(LEFT, Request::Run(Run { holds_locks: true, receipt, ..add(1, "z", 6) }));
 
     node.format = 3;
-    let bind = Request::Bind { key: z.clone(), id, commit_key: copy("c") };
+    let bind = request::Bind { key: z.clone(), id, commit_key: copy("c") };
     assert_matches!(node.call(LEFT, bind), Response::Recorded(Ok(replies)) if replies.len() == 2);
     let read = || part(2, vec![check("c", 4)], None);
     assert_matches!(node.call(LEFT, read()), Response::Claimed { count: 0, conflict: Some(_), .. });
-    let challenge = Request::Challenge { key: z.clone(), attempt: attempt(1), seen_ms: 0 };
+    let challenge = request::Challenge { key: z.clone(), attempt: attempt(1), seen_ms: 0 };
     assert_matches!(node.call(LEFT, challenge), Response::Resolved { has_committed: true });
-    node.call(LEFT, Request::UnlockAll { key: z, attempt: attempt(1), has_committed: true });
+    node.call(LEFT, request::UnlockAll { key: z, attempt: attempt(1), has_committed: true });
     assert_matches!(node.call(LEFT, read()), Response::Claimed { count: 1, .. });
 }
 
@@ -153,17 +153,17 @@ fn a_pin_leaves_out_the_keys_that_were_absorbed_during_its_pause() {
     node.call(LEFT, Request::Run(add(1, "c", 4)));
     node.split(RIGHT, "m");
     node.store.adopt_part(GroupId(RIGHT), Path::new("")).unwrap();
-    let pause = Request::Pause { key: Bytes::new(), attempt: id };
+    let pause = request::Pause { key: Bytes::new(), attempt: id };
     assert_matches!(node.call(LEFT, pause), Response::HasPaused(..));
     node.call(RIGHT, Request::Run(add(2, "x", 5)));
     let page = node.release(ReleaseCause::Begin(copy("m"))).unwrap();
     node.apply(LEFT, &Entry::Absorb(page).encode());
-    let pin = Request::Pin { key: Bytes::new(), end: Some(copy("m")), attempt: id, life_ms: 500 };
+    let pin = request::Pin { key: Bytes::new(), end: Some(copy("m")), attempt: id, life_ms: 500 };
     assert_matches!(node.call(LEFT, pin), Response::Pinned(_));
 
     let batch =
         PinnedBatch { snapshot: SnapshotId(id), range: LEFT, committed: vec![], time_ms: 9 };
-    let scan = Request::Scan { range: KeyRange::all(), query: copy([0]), limit: 10 };
+    let scan = request::Scan { range: KeyRange::all(), query: copy([0]), limit: 10 };
     assert_matches!(
         ask(node, Query::Pinned(batch), scan),
         Response::Scanned { items, next, .. } if items.len() == 1 && *next == Some(copy("m"))

@@ -31,7 +31,8 @@ impl Service for Relay {
     }
 }
 
-fn call_at(node: &mut History, time_ms: u64, request: Request) -> Response {
+fn call_at(node: &mut History, time_ms: u64, request: impl Into<Request>) -> Response {
+    let request = request.into();
     let (anchor, sequence) = (copy("a"), node.index);
     let header = BatchHeader {
         anchor,
@@ -49,7 +50,7 @@ fn call_at(node: &mut History, time_ms: u64, request: Request) -> Response {
 #[test]
 fn a_reset_of_the_time_is_stable_and_has_no_effect_if_it_is_late() {
     let node = &mut History { store: store(Relay), format: 3, index: 0, transcript: String::new() };
-    call_at(node, 120, Request::Tick { key: copy("a") });
+    call_at(node, 120, request::Tick { key: copy("a") });
     let entry = Entry::ResetTime { seen_ms: 120, time_ms: 100 }.encode();
     assert_eq!(entry[..], [4, 0, 1, 10, 120, 100]);
     assert_eq!(Query::Time.encode()[..], [1, 0, 1, 30]);
@@ -58,7 +59,7 @@ fn a_reset_of_the_time_is_stable_and_has_no_effect_if_it_is_late() {
         let mut reply = Vec::new();
         node.open(LEFT).read(&Query::Time.encode(), &mut reply).unwrap();
         assert_eq!(reply, [expected_ms]);
-        call_at(node, 110, Request::Tick { key: copy("a") });
+        call_at(node, 110, request::Tick { key: copy("a") });
     }
     // The batches keep the format that all nodes have agreed on.
 }
@@ -71,10 +72,10 @@ fn outboxes_are_stable() {
     call_at(node, 200, Request::Run(add(1, "a", 9)));
     call_at(node, 190, Request::Run(Run { last_key: Some(z.clone()), ..add(2, "b", 50) }));
     let shipment = Shipment { target: z.clone(), attempt: attempt(3) };
-    let take = Request::Take { senders: vec![a.clone()], shipment: shipment.clone(), bytes: 99 };
+    let take = request::Take { senders: vec![a.clone()], shipment: shipment.clone(), bytes: 99 };
     let Response::Taken(Taken { messages, .. }) = node.call(LEFT, take) else { panic!("none") };
     for messages in [messages.clone(), messages] {
-        let deliver = Request::Deliver { shipment: shipment.clone(), messages };
+        let deliver = request::Deliver { shipment: shipment.clone(), messages };
         assert_matches!(call_at(node, 200, deliver), Response::Delivered { count: 2, .. });
     }
     node.note_state();
@@ -93,17 +94,17 @@ fn outboxes_are_stable() {
         node.note("query", &query.encode());
         node.note("reply", &reply);
     }
-    let listed = ask(node, Query::Batch, Request::Failures { range: KeyRange::all() });
+    let listed = ask(node, Query::Batch, request::Failures { range: KeyRange::all() });
     let Response::Failures { mut items, .. } = listed else { panic!("{listed:?}") };
-    node.call(LEFT, Request::Discard { key: z.clone(), name: items.remove(0).1 });
-    node.call(LEFT, Request::Settle { senders: vec![a.clone()], shipment, delivered: 2 });
+    node.call(LEFT, request::Discard { key: z.clone(), name: items.remove(0).1 });
+    node.call(LEFT, request::Settle { senders: vec![a.clone()], shipment, delivered: 2 });
     for (time_ms, count) in [(208, 1), (209, 2), (300, 2)] {
-        call_at(node, time_ms, Request::Fire { key: a.clone(), attempt: attempt(4) });
-        let watch = Request::Watch { key: a.clone(), query: Some(copy([0])) };
+        call_at(node, time_ms, request::Fire { key: a.clone(), attempt: attempt(4) });
+        let watch = request::Watch { key: a.clone(), query: Some(copy([0])) };
         let watched = ask(node, Query::TimedBatch(time_ms), watch);
         assert_matches!(watched, Response::Watched(Ok(reply), _) if *reply == [count][..]);
     }
-    call_at(node, 301, Request::Tick { key: z });
+    call_at(node, 301, request::Tick { key: z });
     let backlog = node.open(LEFT).gauges.backlog();
     assert_eq!((backlog.timers, backlog.messages, backlog.failed_commands), (0, 0, 0));
 

@@ -25,7 +25,8 @@ use crate::counters::Count;
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
-use crate::wire::{Attempt, Class, Conflict, Fault, Mode, Request, Response, Run, Step, StepError};
+use crate::wire::reply::OrLocked;
+use crate::wire::{Attempt, Class, Conflict, Fault, Mode, Step, StepError, request};
 
 /// After this many rounds with a conflict, an attempt locks one range after another.
 const PARALLEL_ROUNDS_MAX: u8 = 3;
@@ -95,7 +96,7 @@ pub(super) struct Transaction<'a> {
     claims: Claims,
     class: Class,
     receipt: Option<Receipt>,
-    /// It has one key, which is its commit key. Its requests are [`Run`]s.
+    /// It has one key, which is its commit key. Its requests are [`Run`](crate::wire::Run)s.
     has_one_key: bool,
     is_only_locking: bool,
     /// An error of the service becomes the verdict of the caller's ID.
@@ -279,9 +280,9 @@ impl<'a> Transaction<'a> {
         }
         let steps = self.claims.iter().flat_map(|entry| entry.claim.steps()).collect();
         let route = Route { class: self.class, is_logged: false };
-        match self.link.call(route, Request::Run(Run::alone(self.attempt, steps))).await? {
-            Response::Finished(verdict) => Ok(Some(Ending::Committed(verdict?))),
-            _ => Ok(None),
+        match self.link.call(route, request::Queries { attempt: self.attempt, steps }).await? {
+            OrLocked::Served(verdict) => Ok(Some(Ending::Committed(verdict?))),
+            OrLocked::Locked(_) => Ok(None),
         }
     }
 
@@ -311,7 +312,7 @@ impl<'a> Transaction<'a> {
         let others = [Some(&self.commit_key), self.receipt.as_ref().map(|receipt| &receipt.key)];
         for key in self.claims.iter().map(|entry| entry.key()).chain(others.into_iter().flatten()) {
             if self.link.shared().table.is_down(key) {
-                Box::pin(self.link.call(Route::UNLOGGED, Request::ping(key.clone()))).await?;
+                Box::pin(self.link.call(Route::UNLOGGED, request::Ping(key.clone()))).await?;
             }
         }
         Ok(())

@@ -7,8 +7,7 @@ use crate::error::Failure;
 use crate::router::claims::{LockSet, State};
 use crate::router::link::Route;
 use crate::router::unlock;
-use crate::router::waiting::resolution;
-use crate::wire::Request;
+use crate::wire::request;
 
 impl Transaction<'_> {
     /// Returns the locks and reservations from the claim with this index on.
@@ -57,8 +56,8 @@ impl Transaction<'_> {
         self.claims.drop_payloads();
         // A commit that is still in flight relies on the shared locks too.
         if self.commit == Commit::Unknown && (is_locked || !self.held.is_empty()) {
-            let resolve = Request::Resolve { key: key.clone(), attempt };
-            if resolution(Box::pin(link.call(Route::INTERNAL, resolve)).await?)? {
+            let resolve = request::Resolve { key: key.clone(), attempt };
+            if Box::pin(link.call(Route::INTERNAL, resolve)).await?.has_committed {
                 self.commit = Commit::Yes;
             }
         }
@@ -67,7 +66,7 @@ impl Transaction<'_> {
         }
         self.release(0).await?;
         if self.commit == Commit::Yes {
-            Box::pin(link.call(Route::INTERNAL, Request::Forget { key, attempt })).await?;
+            Box::pin(link.call(Route::INTERNAL, request::Forget { key, attempt })).await?;
         }
         Ok(())
     }

@@ -1,14 +1,16 @@
-//! Chooses the calls of a transaction's next round, and records their responses.
+//! Chooses the calls of a transaction's next round, and records their replies.
 
 use bytes::Bytes;
 
 use super::{Commit, Ending, Transaction};
 use crate::error::Failure;
+use crate::router::call::{IfDown, RangeDown};
 use crate::router::claims::State;
 use crate::router::heartbeats::Heartbeat;
-use crate::router::link::{Route, is_outage};
-use crate::router::receipt::{Stored, recorded};
-use crate::wire::{self, Conflict, Fault, Part, Request, Response, Run, StepError, Verdict};
+use crate::router::link::Route;
+use crate::router::receipt::Stored;
+use crate::wire::reply::Decision;
+use crate::wire::{self, Conflict, Fault, Part, Run, StepError, Typed, Verdict};
 
 /// The result of a round.
 pub(super) enum Event {
@@ -54,7 +56,7 @@ struct Call {
     is_commit: bool,
 }
 
-type Answer = Result<Option<Response>, Failure>;
+type Answer = Result<Result<Decision, RangeDown>, Failure>;
 
 impl Transaction<'_> {
     pub(super) async fn run_round(&mut self) -> Result<Event, Failure> {
@@ -64,9 +66,10 @@ impl Transaction<'_> {
             return Ok(Event::Ended(Ending::Locked(replies)));
         }
         // If a range is down, an attempt with locks in others releases them and starts again.
-        let gives_up = self.holds_locks() || calls.len() > 1;
+        let if_down =
+            if self.holds_locks() || calls.len() > 1 { IfDown::GiveUp } else { IfDown::Wait };
         let is_down = |key: &Bytes| self.link.shared().table.is_down(key);
-        if self.holds_locks() && requests.iter().filter_map(Request::key).any(is_down) {
+        if self.holds_locks() && requests.iter().filter_map(Typed::key).any(is_down) {
             return Ok(Event::RangeDown);
         }
         // With one call for its locks and one for its commit, a heartbeat would not arrive earlier.
@@ -76,7 +79,7 @@ impl Transaction<'_> {
         self.heartbeat.iter().for_each(|heartbeat| heartbeat.set_calling(true));
         let call = |request| {
             let (link, route) = (self.link.clone(), Route { class: self.class, is_logged: true });
-            async move { link.call_until(route, request, |it| gives_up && is_outage(it)).await }
+            async move { link.try_call(route, request, if_down).await }
         };
         let answers = self.link.join(requests.into_iter().map(call).collect()).await;
         self.heartbeat.iter().for_each(|heartbeat| heartbeat.set_calling(false));
@@ -106,7 +109,7 @@ impl Transaction<'_> {
     }
 
     /// Returns no call if the transaction has locked all that it was to lock.
-    fn plan_round(&mut self) -> Vec<(Call, Request)> {
+    fn plan_round(&mut self) -> Vec<(Call, Typed<Decision>)> {
         let link = self.link;
         let (claims, table) = (&mut self.claims, &link.shared().table);
         claims.cut_at_ranges(table);
@@ -123,21 +126,21 @@ impl Transaction<'_> {
         let calls = groups.into_iter().map(|claims| Call { claims, is_commit: false });
         let mut round = Vec::from_iter(calls.map(|call| self.with_request(call)));
         let binding = self.receipt.as_ref().and_then(|receipt| receipt.binding(&self.commit_key));
-        round.extend(binding.map(|it| (Call { claims: Vec::new(), is_commit: false }, it)));
+        round.extend(binding.map(|it| (Call { claims: Vec::new(), is_commit: false }, it.into())));
         if round.is_empty() && !self.is_only_locking {
             round.push(self.with_request(Call { claims: deferred, is_commit: true }));
         }
         round
     }
 
-    fn with_request(&self, call: Call) -> (Call, Request) {
+    fn with_request(&self, call: Call) -> (Call, Typed<Decision>) {
         let (attempt, commit_key) = (self.attempt, self.commit_key.clone());
         let entries = call.claims.iter().map(|index| &self.claims[*index]);
         let receipt = self.receipt.as_ref().filter(|_| call.is_commit);
         let request = if self.has_one_key {
             let steps = entries.flat_map(|entry| entry.claim.steps()).collect();
             let receipt = receipt.map(|receipt| (receipt.id, Vec::new()));
-            Request::Run(Run { receipt, ..Run::alone(attempt, steps) })
+            Run { receipt, ..Run::alone(attempt, steps) }.into()
         } else {
             let receipt = receipt.map(|receipt| match &receipt.stored {
                 Stored::Replies => (receipt.id, Some(Ok(self.claims.replies()))),
@@ -147,44 +150,46 @@ impl Transaction<'_> {
             let commit =
                 call.is_commit.then_some(wire::Commit { holds_locks, is_recorded, receipt });
             let claims = entries.map(|entry| entry.to_claim()).collect();
-            Request::Part(Part { attempt, commit_key, claims, commit })
+            Part { attempt, commit_key, claims, commit }.into()
         };
         (call, request)
     }
 
     fn record(&mut self, call: &Call, answer: Answer) -> Result<Event, Failure> {
-        let response = match answer {
-            Ok(Some(Response::Straddles)) => return Ok(Event::Progress),
-            Ok(Some(response)) => response,
-            Ok(None) => return Ok(Event::RangeDown),
+        let decision = match answer {
+            Ok(Ok(decision)) => decision,
+            Ok(Err(RangeDown)) => return Ok(Event::RangeDown),
             Err(failure) => return self.record_failure(call, failure),
         };
-        // The range has cancelled the reservations of these claims.
-        self.reserved.retain(|key| call.claims.iter().all(|it| self.claims[*it].key() != key));
-        Ok(match response {
-            Response::Finished(Ok(replies)) => {
+        if !matches!(decision, Decision::Straddles) {
+            // The range has cancelled the reservations of these claims.
+            self.reserved.retain(|key| call.claims.iter().all(|it| self.claims[*it].key() != key));
+        }
+        Ok(match decision {
+            Decision::Straddles => Event::Progress,
+            Decision::Finished(Ok(replies)) => {
                 self.note_commit(Commit::Yes);
                 Event::Ended(Ending::Committed(
                     wire::fill(Ok(self.claims.replies()), &replies).unwrap_or_default(),
                 ))
             }
-            Response::Finished(Err(error)) => Event::Rejected(error),
-            Response::Claimed { count, replies, conflict } => {
+            Decision::Finished(Err(error)) => Event::Rejected(error),
+            Decision::Claimed { count, replies, conflict } => {
                 self.record_locks(call, count, replies, conflict)
             }
-            Response::Locked { conflict, .. } => self.record_locks(
+            Decision::Locked(conflict) => self.record_locks(
                 call,
                 0,
                 Vec::new(),
                 conflict.map(|it| (self.commit_key.clone(), it)),
             ),
-            Response::Stale(key) => Event::Ended(Ending::Stale(key)),
-            Response::Aborted { horizon_ms } => Event::Aborted { horizon_ms },
-            Response::CommitsAt(key) => {
+            Decision::Stale(key) => Event::Ended(Ending::Stale(key)),
+            Decision::Aborted { horizon_ms } => Event::Aborted { horizon_ms },
+            Decision::CommitsAt(key) => {
                 self.receipt.iter_mut().for_each(|receipt| receipt.is_bound = true);
                 if key == self.commit_key { Event::Progress } else { Event::CommitsAt(key) }
             }
-            response => Event::Recorded(recorded(response)?),
+            Decision::Recorded(verdict) => Event::Recorded(verdict?),
         })
     }
 
