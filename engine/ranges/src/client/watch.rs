@@ -33,7 +33,7 @@ impl<S: Service> Client<S> {
     /// timeout.
     ///
     /// Dropping the result ends the wait before this client's later writes take effect. An attempt
-    /// that has already begun may still be applied.
+    /// that has already been sent to its range may still be applied.
     pub fn write_when_ready(
         &self,
         key: impl AsRef<[u8]>,

@@ -423,3 +423,11 @@ fn a_streamed_scan_that_needs_a_larger_stack_has_one_response() {
     let responses = stream(&mut node, LEFT, (..).into(), None);
     assert!(matches!(&responses[..], [Response::Scanned { items, .. }] if items.len() == 2));
 }
+
+#[test]
+fn the_queries_about_other_replicas_are_stable() {
+    assert_eq!(Query::Outvoted { leader: 3 }.encode()[..], [1, 0, 1, 29, 3]);
+    let (query, mut reply) = (Query::ConditionOf(LEFT).encode(), Vec::new());
+    history("").open(LEFT).read(&query, &mut reply).unwrap();
+    assert_eq!((&query[..], &reply[..]), (&[1, 0, 1, 28, 2][..], &[0][..]));
+}

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::mem;
 use std::pin::Pin;
+use std::sync::Weak;
 use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
@@ -30,6 +31,8 @@ struct Job<T> {
     future: Option<JobFuture>,
     /// `None` once it has a reply.
     caller: Option<T>,
+    /// Once its caller has dropped the other reference, the job begins no logged call.
+    presence: Option<Weak<()>>,
     began_ms: u64,
     deadline_ms: u64,
     /// The serial number and the end of the current wait.
@@ -43,6 +46,13 @@ struct Job<T> {
 }
 
 impl<T> Job<T> {
+    /// Returns whether it is about to write for a caller that has left.
+    fn is_unwanted(&self) -> bool {
+        self.caller.is_some()
+            && self.presence.as_ref().is_some_and(|presence| presence.strong_count() == 0)
+            && matches!(&self.wait, Wait::Call(call) if call.route.is_logged)
+    }
+
     fn cancel(&mut self, slot: usize, link: &Link) {
         self.deadline_ms = 0;
         if !self.is_sent && !matches!(self.wait, Wait::Children(_)) {
@@ -74,14 +84,27 @@ impl<T> Jobs<T> {
     }
 
     pub(super) fn start(&mut self, future: JobFuture, timeout_ms: u64, caller: T) {
-        let deadline_ms = self.link.now_ms().saturating_add(timeout_ms);
-        self.insert(Spawned { future, deadline_ms, parent: None }, Some(caller));
+        self.start_attended(future, timeout_ms, caller, None);
     }
 
-    fn insert(&mut self, Spawned { future, deadline_ms, parent }: Spawned, caller: Option<T>) {
+    /// Like [`Jobs::start`]. The job writes only while `presence` has a strong reference.
+    pub(super) fn start_attended(
+        &mut self,
+        future: JobFuture,
+        timeout_ms: u64,
+        caller: T,
+        presence: Option<Weak<()>>,
+    ) {
+        let deadline_ms = self.link.now_ms().saturating_add(timeout_ms);
+        self.insert(Spawned { future, deadline_ms, parent: None }, Some(caller), presence);
+    }
+
+    fn insert(&mut self, job: Spawned, caller: Option<T>, presence: Option<Weak<()>>) {
+        let Spawned { future, deadline_ms, parent } = job;
         let slot = self.all.insert(Job {
             future: Some(future),
             caller,
+            presence,
             began_ms: self.link.now_ms(),
             deadline_ms,
             serial: 0,
@@ -115,6 +138,7 @@ impl<T> Jobs<T> {
         let slot = self.all.insert(Job {
             future: None,
             caller: Some(caller),
+            presence: None,
             began_ms: shared.now_ms,
             deadline_ms,
             serial,
@@ -180,6 +204,9 @@ impl<T> Jobs<T> {
                 self.begun.push(id);
             }
             (job.serial, job.wait, job.is_sent) = (id.serial, wait, false);
+            if job.is_unwanted() {
+                job.cancel(slot, &self.link);
+            }
         } else {
             assert!(has_ended && job.caller.is_none(), "a job ends with a reply");
             self.all.remove(slot).parent.into_iter().for_each(|parent| self.end_child(parent));
@@ -190,7 +217,7 @@ impl<T> Jobs<T> {
     fn start_spawned(&mut self) {
         if !self.link.shared().spawned.is_empty() {
             let spawned = mem::take(&mut self.link.shared().spawned);
-            spawned.into_iter().for_each(|job| self.insert(job, None));
+            spawned.into_iter().for_each(|job| self.insert(job, None, None));
         }
     }
 

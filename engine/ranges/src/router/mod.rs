@@ -26,6 +26,8 @@ mod scan;
 mod session;
 mod snapshot;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod transaction;
 mod unlock;
 mod upkeep;
@@ -433,7 +435,11 @@ fn start<T>(
                 link.complete(Completion::new(cut.map(Output::Snapshot).map_err(Into::into)));
             })
         }
-        Ok(Operation::Waiting(waiting)) => Box::pin(watch::run(own(), *waiting)),
+        Ok(Operation::Waiting(waiting)) => {
+            let presence = waiting.until.presence();
+            let future = Box::pin(watch::run(own(), *waiting));
+            return jobs.start_attended(future, timeout_ms, caller, presence);
+        }
         Ok(Operation::Failures(keys)) => {
             let link = own();
             Box::pin(async move {

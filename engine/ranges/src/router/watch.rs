@@ -35,8 +35,17 @@ pub(crate) enum Until {
     /// The query's result differs from the one with this digest.
     Differs(Option<u128>),
     /// The service accepts the command, this many milliseconds have passed, or the caller has
-    /// dropped the other reference. The router itself notices that only after some time.
+    /// dropped the other reference.
     Accepted(u64, Weak<()>),
+}
+
+impl Until {
+    pub(super) fn presence(&self) -> Option<Weak<()>> {
+        match self {
+            Self::Differs(_) => None,
+            Self::Accepted(_, presence) => Some(presence.clone()),
+        }
+    }
 }
 
 type Reply = Result<Bytes, Error<Bytes>>;
@@ -47,9 +56,9 @@ pub(super) async fn run(link: Link, waiting: Waiting) {
             let reply = watch(&link, &waiting, *last).await;
             link.complete(Completion::new(reply.map(Output::Reply)));
         }
-        Until::Accepted(limit_ms, caller) => {
+        Until::Accepted(limit_ms, _) => {
             let deadline_ms = link.deadline_ms();
-            if let Err(error) = write_when_ready(&link, &waiting, *limit_ms, caller).await {
+            if let Err(error) = write_when_ready(&link, &waiting, *limit_ms).await {
                 link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(waiting.timeout_ms));
                 let verdict = Box::pin(record(&link, &waiting, error)).await;
                 link.complete(Completion::new(verdict.map(Output::Replies)));
@@ -155,16 +164,11 @@ async fn write_when_ready(
     link: &Link,
     waiting: &Waiting,
     limit_ms: u64,
-    caller: &Weak<()>,
 ) -> Result<(), Error<Bytes>> {
     let Waiting { step, class, timeout_ms, id, .. } = waiting;
     let (until_ms, deadline_ms) = (link.now_ms().saturating_add(limit_ms), link.deadline_ms());
     let begin_step =
         || link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(*timeout_ms));
-    begin_step();
-    if caller.strong_count() == 0 {
-        return Err(Failure::Unavailable("its caller has left".to_owned()).into());
-    }
     let listener = Listener::new(link, &step.key);
     loop {
         begin_step();
@@ -199,7 +203,7 @@ async fn write_when_ready(
             link.set_timeout(deadline_ms.saturating_sub(link.now_ms()));
             listener.wait(until_ms.saturating_sub(link.now_ms())).await?;
         }
-        if link.now_ms() >= until_ms || caller.strong_count() == 0 {
+        if link.now_ms() >= until_ms {
             return Err(rejection);
         }
     }
