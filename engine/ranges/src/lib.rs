@@ -110,7 +110,6 @@ pub mod bare {
     pub use crate::placement::{Agent, is_stored, parse_record, read_record, write_record};
     pub use crate::registry::{BackupReport, RangeInfo, Registry};
     pub use crate::router::{Completion, Router};
-    pub use crate::wire::{Entry, Query, decode};
 }
 
 /// Runs the examples of the manual as doctests.

@@ -14,7 +14,6 @@ use engine::{ClusterAdminError, GroupId, NodeId, NodeView, Op, Outcome};
 use futures_lite::future;
 
 use crate::registry::RangeInfo;
-use crate::wire::{self, Query};
 
 type Result<T> = std::result::Result<T, ClusterAdminError>;
 
@@ -67,10 +66,10 @@ async fn decide(link: Link, split: Split, leader: NodeId, reachable: Vec<NodeId>
     // A parent that has retired before the split was recorded may be destroyed at any time, so it
     // gets no child. One that retires later is kept until the split has left the record.
     let available = async || {
-        let describe = link.ask(Request::new(parent, Op::Read(Query::Describe.encode())));
+        let describe = link.ask(Request::new(parent, Op::Read(RangeInfo::query())));
         let reply = link.outcome(describe).await;
         let reply = reply.map_err(|error| ClusterAdminError::Step(leader, error.into()))?;
-        let is_retired = wire::decode::<RangeInfo>(&reply).is_some_and(|info| info.is_retired);
+        let is_retired = RangeInfo::decode(&reply).is_some_and(|info| info.is_retired);
         Ok(if is_retired { Vec::new() } else { reachable })
     };
     Procedures::new(&link, Duration::MAX).attempt_recorded_split(&split, available).await
@@ -139,6 +138,7 @@ mod tests {
     use engine::RequestError;
 
     use super::*;
+    use crate::wire;
 
     /// Returns the operations of an attempt whose leader is node 1 of 3.
     fn operations(reply: impl Fn(&str, u64) -> Outcome) -> String {

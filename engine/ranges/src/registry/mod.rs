@@ -37,7 +37,7 @@ use crate::load::RecentKeys;
 use crate::range_table::RangeTable;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
-use crate::wire::Backlog;
+use crate::wire::{self, Backlog, Query};
 
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
@@ -62,6 +62,20 @@ pub struct RangeInfo {
     pub is_merging: bool,
     /// It has given up all its keys for good, and its group can be destroyed.
     pub is_retired: bool,
+}
+
+impl RangeInfo {
+    /// Returns the query to which a range replies with its info.
+    #[must_use]
+    pub fn query() -> Bytes {
+        Query::Describe.encode()
+    }
+
+    /// Returns `None` if the reply is malformed.
+    #[must_use]
+    pub fn decode(reply: &[u8]) -> Option<Self> {
+        wire::decode(reply)
+    }
 }
 
 /// What the leader of a range needs to schedule its [checks](crate::health::Checks).

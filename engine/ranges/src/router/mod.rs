@@ -62,7 +62,7 @@ pub(crate) use self::watch::{Until, Waiting, digest_of};
 use crate::counters::{COUNTERS, Counters};
 use crate::range_table::RangeTable;
 use crate::registry::{RangeInfo, Registry};
-use crate::wire::{self, Query, ReleaseCause};
+use crate::wire::ReleaseCause;
 
 /// After a redirect, a router asks the groups that it does not know for their bounds, at most this
 /// often. Following the links alone would take a round trip per range, and need each to be up.
@@ -272,7 +272,7 @@ impl<T> Router<T> {
             Purpose::Replica(_) | Purpose::Answer(..) => unreachable!("these were handled"),
             Purpose::Discovery => {
                 self.discovering.remove(&group);
-                match outcome.map(|reply| wire::decode::<RangeInfo>(&reply)) {
+                match outcome.map(|reply| RangeInfo::decode(&reply)) {
                     Ok(Some(info)) => shared.table.learn(group, info.bounds.as_ref()),
                     Err(RequestError::UnknownGroup(_)) => shared.table.learn(group, None),
                     _ => {}
@@ -367,7 +367,7 @@ impl<T> Router<T> {
 
     fn discover(&mut self, group: GroupId) {
         if self.discovering.insert(group) {
-            self.send(group, Op::Read(Query::Describe.encode()), Purpose::Discovery);
+            self.send(group, Op::Read(RangeInfo::query()), Purpose::Discovery);
         }
     }
 

@@ -53,8 +53,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Decodes a reply, or returns `None` if it is malformed.
-#[must_use]
-pub fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Option<T> {
     take(&mut bytes).filter(|_| bytes.is_empty())
 }
 

@@ -17,9 +17,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::claims::{
     Action, Check, Claim, Commit, Draft, Mode, Part, Version, fill, item_digest, verdict_digest,
 };
-pub use self::encoding::decode;
 pub(crate) use self::encoding::{
-    TrailingTime, append, decode_stored, encode, take, take_stored, try_append,
+    TrailingTime, append, decode, decode_stored, encode, take, take_stored, try_append,
 };
 pub(crate) use self::in_place::{
     ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_item,
@@ -95,8 +94,7 @@ impl Class {
 
 /// A log entry.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Entry {
+pub(crate) enum Entry {
     /// Followed by the requests of the batch.
     Batch(BatchHeader),
     /// To the source of a merge. Replies with the page that is in transit, if any.
@@ -132,8 +130,7 @@ pub enum Entry {
 
 impl Entry {
     /// Returns the command for the log.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let format = match self {
             Self::ResetHorizons(_) => RESET_FORMAT,
             Self::Compare | Self::Sweep { .. } | Self::ReleaseBefore(..) => UPKEEP_FORMAT,
@@ -146,8 +143,7 @@ impl Entry {
 
 /// A read.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Query {
+pub(crate) enum Query {
     /// Followed by the requests of the batch.
     Batch,
     /// Replies with the range's `RangeInfo`.
@@ -247,11 +243,11 @@ pub enum Query {
 
 /// Identifies the snapshot of a client.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct SnapshotId(pub(crate) Attempt);
+pub(crate) struct SnapshotId(pub(crate) Attempt);
 
 /// The state on which the requests of a [`Query::Pinned`] run.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct PinnedBatch {
+pub(crate) struct PinnedBatch {
     pub(crate) snapshot: SnapshotId,
     /// The number of the group that was pinned.
     pub(crate) range: u64,
@@ -263,15 +259,14 @@ pub struct PinnedBatch {
 
 impl Query {
     /// Returns the query for the engine.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         Class::INTERNAL.frame(self).into()
     }
 }
 
 /// A node's message to the leader of the home group.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub(crate) node: u64,
     pub(crate) unix_ms: u64,
     pub(crate) entry_format: u8,
@@ -279,7 +274,7 @@ pub struct Report {
 
 /// Identifies a logged batch. It is the same in each repetition.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct BatchHeader {
+pub(crate) struct BatchHeader {
     /// The key under which the receipt is stored. Only its owner applies the batch.
     pub(crate) anchor: Bytes,
     pub(crate) router: u64,
@@ -308,7 +303,7 @@ pub(crate) enum BatchReply<R = Response> {
 
 /// Asks a range for the next page of its merge.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Release {
+pub(crate) struct Release {
     pub(crate) cause: ReleaseCause,
     pub(crate) page_bytes: usize,
     /// The lowest version of the service on any node. Newer rows might find no owner.
@@ -328,7 +323,7 @@ pub(crate) enum ReleaseCause {
 
 /// Keys in transit from the start of a range to the end of the preceding one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MergePage {
+pub(crate) struct MergePage {
     /// The number of the group that has released them.
     pub(crate) source: u64,
     pub(crate) bounds: Bounds,
@@ -350,7 +345,7 @@ pub(crate) struct Horizons {
 /// Lowers the horizons of attempts and callers' IDs to `unix_ms`. One that has changed since it was
 /// `seen` stays, so a repetition has no effect.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ResetHorizons {
+pub(crate) struct ResetHorizons {
     pub(crate) seen: Horizons,
     pub(crate) unix_ms: u64,
 }

@@ -73,7 +73,7 @@ pub(crate) struct ChannelInfo {
 
 /// A router that wants to hear of the changes of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Subscriber {
+pub(crate) struct Subscriber {
     pub(crate) node: u64,
     pub(crate) router: u64,
 }
@@ -89,7 +89,7 @@ pub(crate) struct ChangedKeys {
 
 /// What a replica tells a [`Subscriber`].
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Notice {
+pub(crate) struct Notice {
     pub(crate) router: u64,
     /// The node of the replica, and the number of its group.
     pub(crate) node: u64,

@@ -316,13 +316,13 @@ fn a_request_that_waits_for_a_dead_range_releases_its_other_keys() {
 
 #[test]
 fn the_locks_of_a_dead_node_end_without_a_request() {
-    use ranges::bare::{FIRST_RANGE, Query, RangeInfo, decode};
+    use ranges::bare::{FIRST_RANGE, RangeInfo};
 
     let (_dir, mut cluster) = start();
     let engine = cluster.engine(2).client();
     let locks = || {
-        let reply = engine.read_stale(FIRST_RANGE, Query::Describe.encode()).wait().unwrap();
-        decode::<RangeInfo>(&reply).unwrap().locks
+        let reply = engine.read_stale(FIRST_RANGE, RangeInfo::query()).wait().unwrap();
+        RangeInfo::decode(&reply).unwrap().locks
     };
     cluster.set_round_trip(Duration::from_millis(300));
     let _pending = [(); 9].map(|()| cluster.client(1).write_many([("a", Add(1)), ("z", Add(1))]));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use engine::procedure::Request;
 use engine::{GroupId, Op};
-use ranges::bare::{HOME, Query, parse_record, read_record};
+use ranges::bare::{HOME, RangeInfo, parse_record, read_record};
 
 use super::ServiceEvent;
 use super::damage::Damage;
@@ -76,7 +76,7 @@ impl Runtime {
         let nodes = self.cluster().living_members();
         let groups = self.cluster().groups();
         for (node, group) in nodes.into_iter().flat_map(|n| groups.iter().map(move |g| (n, *g))) {
-            let request = (GroupId(group.number()), Op::Read(Query::Describe.encode()));
+            let request = (GroupId(group.number()), Op::Read(RangeInfo::query()));
             if let Err(error) = self.call(node, request).await {
                 return Err(format!(
                     "Recovery: node {} cannot read group {group}: {error}",
