@@ -156,7 +156,11 @@ fn a_node_that_has_not_joined_is_unavailable_and_then_serves() {
             client.failed_commands(..).wait().map(drop),
         ]
     };
-    for result in calls(&cluster.client(2).with_timeout(Duration::from_millis(50))) {
+    // This call outlasts the node's first report to the home group, which fails after about 6 s.
+    let patient = cluster.client(2).with_timeout(Duration::from_secs(10));
+    let first = patient.snapshot(TIMEOUT).wait().map(drop);
+    let later = calls(&cluster.client(2).with_timeout(Duration::from_millis(50)));
+    for result in [first].into_iter().chain(later) {
         assert!(matches!(result, Err(Error::Failed(Failure::Unavailable(_)))), "{result:?}");
     }
     let address = cluster.address(2).unwrap();

@@ -133,6 +133,8 @@ fn a_bad_block_stops_no_replica_while_a_node_is_down() {
     wait_for_warning(&cluster.admin(1), &parts);
     // Node 1 cannot apply the writes to its bad block, and is needed for their quorum.
     overwrite(&cluster, MIDDLES[0]);
+    // A replica votes before it applies, so only a later write shows that it has kept running.
+    MIDDLES[1..].repeat(2).into_iter().for_each(|number| overwrite(&cluster, number));
     assert_filled(&cluster.client(1));
 
     cluster.start(3).unwrap();
