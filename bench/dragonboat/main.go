@@ -19,6 +19,7 @@ import (
 
 // The timing of dragonboat's examples.
 const (
+	tickMillis     = 200
 	heartbeatTicks = 1
 	electionTicks  = 10
 )
@@ -40,7 +41,7 @@ type stats struct {
 }
 
 func start(
-	id uint64, ports []string, groups uint64, dir string, workers, tickMillis uint64, onDisk bool,
+	id uint64, ports []string, groups uint64, dir string, workers uint64, onDisk bool,
 ) (*node, error) {
 	members := make(map[uint64]dragonboat.Target)
 	for place, port := range ports {
@@ -137,13 +138,12 @@ func run() error {
 	groups := flag.Uint64("groups", 0, "number of groups")
 	dir := flag.String("dir", "", "data directory")
 	workers := flag.Uint64("workers", 0, "workers per stage and log shards; 0 for the default, 16")
-	tickMillis := flag.Uint64("tick-millis", 200, "heartbeat interval; an election takes ten")
 	onDisk := flag.Bool("on-disk", false, "store the values in one file per group")
 	flag.Parse()
 	for _, name := range []string{"raft", "rsm", "transport", "logdb", "dragonboat", "config"} {
 		logger.GetLogger(name).SetLevel(logger.ERROR)
 	}
-	n, err := start(*id, strings.Split(*ports, ","), *groups, *dir, *workers, *tickMillis, *onDisk)
+	n, err := start(*id, strings.Split(*ports, ","), *groups, *dir, *workers, *onDisk)
 	if err != nil {
 		return err
 	}

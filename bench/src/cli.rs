@@ -6,22 +6,18 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::error::BenchError;
 use crate::machine::Machine;
-use crate::report::{self, CompareArgs, Report};
+use crate::report::Report;
 use crate::suites::{
-    all, catchup, cluster, core, cost, deployed, faults, limits, reshard, scale, shards, txn,
-    types, wal, ycsb,
+    catchup, cluster, core, cost, deployed, reshard, scale, shards, txn, types, wal, ycsb,
 };
 
 const EXAMPLES: &str = "Examples:
-  bench all --quick --dir /var/lib/flaredb --out report
-  bench limits --dir /var/lib/flaredb
   bench cluster --target all --clients 50 --pipeline 1,16
   bench scale --dir /var/lib/flaredb --svg charts
   bench core --quick
   bench wal --dir /var/lib/flaredb --quick
   bench idle --groups 1000,10000,100000 --dir /var/lib/flaredb
   bench failover --groups 15000 --dir /var/lib/flaredb
-  bench compare before/report.json after/report.json
 
 Build first: cargo build --release -p flaredb -p chainfire -p bench --features bench/peers";
 
@@ -35,29 +31,21 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Suite {
-    /// Run the main suites and write an HTML and JSON report.
-    All(all::AllArgs),
-    /// Compare two saved results and report regressions.
-    Compare(CompareArgs),
-    /// Measure durable disk writes, loopback round trips and checksum speed.
-    Limits(WithJson<limits::LimitsArgs>),
     /// Measure client throughput and latency of FlareDB, ChainFire, Redis, Valkey, NATS and etcd.
     Cluster(WithJson<cluster::ClusterArgs>),
-    /// Measure rates and round trips with a delay between nodes and clients on every node.
+    /// Measure rates with a delay between nodes and clients on every node.
     Deployed(WithJson<deployed::DeployedArgs>),
-    /// Measure the rate and cost of writes by active groups, data size and value size.
+    /// Measure the rate and cost of writes by active groups, and the footprint of one node.
     Scale(WithJson<scale::ScaleArgs>),
     /// Count instructions and cache misses per write and per read, with valgrind.
     Cost(WithJson<cost::CostArgs>),
     /// Measure write latency while a restarted node catches up, or the rates of repair and move.
     Catchup(WithJson<catchup::CatchupArgs>),
-    /// Measure write latency while a node is down, slow or half reachable.
-    Faults(WithJson<faults::FaultsArgs>),
     /// Measure write latency and copy rate while a group splits, against Valkey.
     Reshard(WithJson<reshard::ReshardArgs>),
-    /// Measure cross-group transactions, forwarding, consistent cuts and single-key CPU cost.
+    /// Measure cross-group transactions, forwarding and batches.
     Txn(WithJson<txn::TxnArgs>),
-    /// Measure the write rate, memory and stalls of lists, sets and sorted sets, against Redis.
+    /// Measure the write rate of lists, sets and sorted sets, against Redis.
     Types(WithJson<types::TypesArgs>),
     /// Measure YCSB and transactions on the crate `ranges`, against etcd and a single database.
     Ycsb(WithJson<ycsb::YcsbArgs>),
@@ -65,7 +53,7 @@ pub(crate) enum Suite {
     Shards(WithJson<shards::ShardsArgs>),
     /// Measure the consensus core in one thread, without I/O.
     Core(WithJson<core::CoreArgs>),
-    /// Measure WAL appends, stalls and recovery against other logs and the raw disk.
+    /// Measure WAL appends and recovery against other logs and the raw disk.
     Wal(WithJson<wal::WalArgs>),
     /// Measure the CPU, memory and network cost of idle groups.
     Idle(WithJson<scale::IdleArgs>),
@@ -83,7 +71,7 @@ pub(crate) enum Suite {
     /// Open one log and print timings as JSON (child process of `wal`).
     #[command(hide = true)]
     WalOpen(wal::OpenArgs),
-    /// Run only the commit loop of one consensus core, for profiling.
+    /// Run only the commit loop of one consensus core (child process of `core`).
     #[command(hide = true)]
     CoreBare(core::BareArgs),
 }
@@ -116,9 +104,6 @@ impl Suite {
     pub(crate) fn run(&self) -> Result<Report, BenchError> {
         let no_report = |()| Report::default();
         match self {
-            Self::All(args) => all::run(args),
-            Self::Compare(args) => report::compare(args),
-            Self::Limits(suite) => suite.run(limits::run),
             Self::Cluster(suite) => suite.run(cluster::run),
             Self::Deployed(suite) => suite.run(deployed::run),
             Self::Cost(suite) => suite.run(cost::run),
@@ -130,9 +115,6 @@ impl Suite {
             Self::Shards(suite) => suite.run(shards::run),
             Self::Core(suite) => suite.run(core::run),
             Self::Wal(suite) => suite.run(wal::run),
-            Self::Faults(suite) => {
-                faults::prepare(&suite.args).and_then(|()| suite.run(faults::run))
-            }
             Self::Scale(suite) => suite.run(scale::sweep),
             Self::Idle(suite) => suite.run(scale::idle),
             Self::Failover(suite) => suite.run(scale::failover),

@@ -1,4 +1,4 @@
-//! Hardware baselines: durable writes, loopback round trips and checksums.
+//! Hardware baselines: durable writes and loopback round trips.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -117,23 +117,6 @@ pub(crate) fn loopback(measured: Duration) -> Result<Loopback, BenchError> {
     })
 }
 
-/// GiB per second of CRC-32C over blocks of 4 KiB on one processor.
-pub(crate) fn checksum(measured: Duration) -> f64 {
-    let block = vec![0x5au8; BLOCK_BYTES];
-    let started = Instant::now();
-    let mut blocks = 0u64;
-    let mut crc = 0;
-    while started.elapsed() < measured {
-        for _ in 0..256 {
-            crc = crc32c::crc32c_append(crc, std::hint::black_box(&block));
-        }
-        blocks += 256;
-    }
-    std::hint::black_box(crc);
-    let bytes = blocks as f64 * BLOCK_BYTES as f64;
-    bytes / started.elapsed().as_secs_f64() / f64::from(1 << 30)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -142,7 +125,6 @@ mod tests {
     fn limits_are_measured() {
         let short = Duration::from_millis(50);
         assert!(loopback(short).unwrap().per_second > 10.0);
-        assert!(checksum(short) > 0.001);
         let dir = crate::process::Scratch::new(Path::new("."), "limits").unwrap();
         let rate = disk(dir.path(), 2, short).unwrap();
         assert!(rate.per_second > 1.0 && rate.p50_micros <= rate.p99_micros);

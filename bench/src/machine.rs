@@ -100,17 +100,6 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     if failed == 0 { meter::seconds(clock) } else { 0.0 }
 }
 
-/// Returns the CPU seconds of this process and of its children that have exited.
-pub(crate) fn process_tree_seconds() -> f64 {
-    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let Some((_, after_name)) = stat.rsplit_once(") ") else {
-        return 0.0;
-    };
-    let ticks =
-        after_name.split(' ').skip(11).take(4).filter_map(|ticks| ticks.parse::<u64>().ok());
-    ticks.sum::<u64>() as f64 / PROC_TICKS_PER_SECOND
-}
-
 /// Returns the CPU seconds of the whole machine.
 pub(crate) fn busy_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -174,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_command_line_loses_its_folder() {
-        let args = ["/a/b/bench".to_owned(), "limits".to_owned()];
-        assert_eq!(shortened(&args), "bench limits");
+        let args = ["/a/b/bench".to_owned(), "shards".to_owned()];
+        assert_eq!(shortened(&args), "bench shards");
     }
 }

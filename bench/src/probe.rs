@@ -66,14 +66,13 @@ impl Latency {
 }
 
 impl Probe {
-    /// Starts to write `rate` times per second into the groups after `last`.
+    /// Starts to write `rate` times per second, which must not be 0, into the groups after `last`.
     pub(crate) fn start(cluster: &Cluster, last: u64, rate: u64) -> Result<Self, BenchError> {
         let groups = cluster.groups(0).unwrap_or_default();
         let others: Vec<_> = groups.range(last + 1..).map(|(_, group)| group.slots).collect();
-        if others.is_empty() || rate == 0 {
+        if others.is_empty() {
             return Err(BenchError::Usage(
-                "cannot start the write probe: --rate is 0 or node 1 reported no group to write to"
-                    .to_owned(),
+                "cannot start the write probe: node 1 reported no group to write to".to_owned(),
             ));
         }
         Self::start_on_slots(&cluster.clients(), &others, rate, cluster.dir())
@@ -154,7 +153,7 @@ impl Probe {
         while !self.samples.iter().all(is_past) {
             self.run_for(Duration::from_millis(20))?;
             if until.elapsed() > 2 * RETRY_TIMEOUT {
-                let text = "the server cannot sustain the probe's write rate; lower --rate";
+                let text = "the server cannot sustain the probe's write rate";
                 return Err(BenchError::Usage(text.to_owned()));
             }
         }

@@ -1,7 +1,6 @@
 //! Server child processes, temporary directories and loopback ports.
 
 use std::fs::{self, File};
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
@@ -79,17 +78,6 @@ impl Server {
 
     pub(crate) fn peak_resident_bytes(&self) -> u64 {
         machine::proc_number(&format!("{}/status", self.child.id()), "VmHWM") * 1024
-    }
-
-    /// Sends a signal. Must not be called after [`Server::kill`], which frees the process ID.
-    pub(crate) fn signal(&self, signal: i32) -> Result<(), BenchError> {
-        // SAFETY: the call touches no memory, and the process is a child that was not waited for.
-        let failed = unsafe { libc::kill(self.child.id() as i32, signal) };
-        if failed == 0 {
-            Ok(())
-        } else {
-            Err(io::Error::last_os_error()).context("sending a signal")
-        }
     }
 
     /// Waits until `ready` returns true. Fails if the server exits, or after 30 s.

@@ -4,38 +4,26 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{Keys, Measured, Plan, Shape};
-use crate::error::BenchError;
-use crate::rounds::QuietArgs;
+use super::{Keys, Plan, Shape};
 
 /// Options of the load generator.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct LoadArgs {
     /// Value size, in bytes.
-    #[arg(long, default_value_t = 128)]
+    #[arg(skip = 128_usize)]
     pub(crate) bytes: usize,
     /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    #[command(flatten)]
-    quiet: QuietArgs,
     /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
-    threads: usize,
+    pub(crate) threads: usize,
 }
 
 impl LoadArgs {
     /// Returns a plan that uses all keys and stops at the first error.
     pub(crate) fn plan(&self, shape: Shape, warmup: Duration, measured: Duration) -> Plan {
-        let Self { bytes, keys, threads, .. } = *self;
+        let Self { bytes, keys, threads } = *self;
         Plan { threads, warmup, measured, ..Plan::new(shape, Keys::First(keys), bytes) }
-    }
-
-    /// See [`QuietArgs::undisturbed`]. A measurement with errors is never repeated.
-    pub(crate) fn undisturbed(
-        &self,
-        measure: impl FnMut() -> Result<Measured, BenchError>,
-    ) -> Result<Measured, BenchError> {
-        self.quiet.undisturbed(measure, |it| (it.errors.count == 0).then(|| it.lost_cores()))
     }
 }

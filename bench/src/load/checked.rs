@@ -18,15 +18,13 @@ pub(super) struct Resp {
     get_reply: Vec<u8>,
     mget_reply: Vec<u8>,
     set_get_reply: Vec<u8>,
-    /// Whether a GET may find no value.
-    may_miss: bool,
     elements: Elements,
     in_flight: VecDeque<Op>,
 }
 
 impl Resp {
     /// `value` is written by every write, and expected from every read.
-    pub(super) fn new(value: &[u8], may_miss: bool, client: usize) -> Self {
+    pub(super) fn new(value: &[u8], client: usize) -> Self {
         let mut get_reply = Vec::new();
         header(b'$', value.len(), &mut get_reply);
         get_reply.extend([value, b"\r\n"].concat());
@@ -34,7 +32,7 @@ impl Resp {
         let set_get_reply = [b"+OK\r\n", &get_reply[..]].concat();
         let (elements, in_flight) = (Elements::new(value.len(), client), VecDeque::new());
         let value = value.to_vec();
-        Self { value, get_reply, mget_reply, set_get_reply, may_miss, elements, in_flight }
+        Self { value, get_reply, mget_reply, set_get_reply, elements, in_flight }
     }
 
     /// Returns whether every operation has its reply.
@@ -82,7 +80,6 @@ impl Resp {
             length += used;
         }
         let is_right = match op {
-            Op::Get => self.may_miss && replies == [Reply::Nil],
             // The two counters of a pair are only incremented together.
             Op::IncrementPair => exec_of_two(&replies).is_some_and(|(a, b)| a == b && a > 0),
             Op::RateLimit => exec_of_two(&replies).is_some_and(|(n, set)| n > 0 && set == 1),
@@ -172,7 +169,7 @@ mod tests {
     use super::*;
 
     fn decode(ops: &[Op], input: &str) -> Result<Decoded, BenchError> {
-        let mut resp = Resp::new(b"abc", false, 0);
+        let mut resp = Resp::new(b"abc", 0);
         ops.iter().for_each(|op| resp.encode(*op, &[b"a", b"b"], &mut Vec::new()));
         resp.decode(input.as_bytes(), &mut Vec::new())
     }
@@ -180,7 +177,7 @@ mod tests {
     #[test]
     fn a_command_is_framed() {
         let mut out = Vec::new();
-        Resp::new(b"0123456789", false, 0).encode(Op::Set, &[b"k"], &mut out);
+        Resp::new(b"0123456789", 0).encode(Op::Set, &[b"k"], &mut out);
         assert_eq!(out, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n0123456789\r\n");
     }
 

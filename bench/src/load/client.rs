@@ -47,8 +47,6 @@ struct Client {
     waiting: usize,
     /// The scheduled time of the batch in flight, from which its latency counts.
     due: Instant,
-    /// The key of an unfinished read-modify-write.
-    pending_write: Option<u64>,
 }
 
 /// A load thread's state.
@@ -147,7 +145,6 @@ impl Driver<'_> {
             succeeded: 0,
             waiting: 0,
             due: Instant::now(),
-            pending_write: None,
         });
         Ok(())
     }
@@ -285,7 +282,7 @@ impl Driver<'_> {
         }
         let client = &mut self.clients[client_index];
         loop {
-            let Some((op, index)) = self.chooser.choose(&mut client.pending_write) else {
+            let Some((op, index)) = self.chooser.choose() else {
                 return client.connections.iter().position(|c| c.chosen > 0);
             };
             let (clients, sequence) = (self.plan.shape.clients, client.sequence);

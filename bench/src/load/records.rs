@@ -118,7 +118,7 @@ pub(crate) fn loaded_records(count: u64) -> impl Iterator<Item = (Vec<u8>, Vec<u
 pub(crate) fn requests(plan: &Plan) -> impl Iterator<Item = Request> + use<> {
     let mut chooser = Chooser::new(plan.shape.workload, plan.access, plan.keys.count(), (0, 1));
     let mut records = Records::new(plan.keys.count());
-    let operations = std::iter::from_fn(move || chooser.choose(&mut None));
+    let operations = std::iter::from_fn(move || chooser.choose());
     operations.map(move |(op, number)| records.request(op, &key(number)))
 }
 

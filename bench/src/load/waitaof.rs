@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     fn batch(ops: &[Op]) -> WaitAof {
-        let mut wire = WaitAof::new(Resp::new(b"abc", false, 0), true);
+        let mut wire = WaitAof::new(Resp::new(b"abc", 0), true);
         ops.iter().for_each(|op| wire.encode(*op, &[b"k"], &mut Vec::new()));
         wire.end_batch(&mut Vec::new());
         wire

@@ -2,6 +2,7 @@
 
 use crate::error::BenchError;
 
+use super::Plan;
 use super::bank::BankWire;
 use super::checked::Resp;
 use super::grpc::Grpc;
@@ -10,7 +11,6 @@ use super::prepared::PreparedWire;
 use super::record_wire::RecordWire;
 use super::records::Records;
 use super::waitaof::WaitAof;
-use super::{Plan, Workload};
 
 /// An operation of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +124,7 @@ pub(crate) fn wire(protocol: Protocol, plan: &Plan, client: usize) -> Box<dyn Wi
         };
     }
     let value = vec![b'x'; plan.value_bytes];
-    // YCSB D may read a key before its insert has been applied.
-    let resp = || Resp::new(&value, plan.shape.workload == Workload::YcsbD, client);
+    let resp = || Resp::new(&value, client);
     let records = || Records::new(plan.keys.count());
     match protocol {
         Protocol::Resp if plan.has_records => Box::new(RecordWire::new(records())),

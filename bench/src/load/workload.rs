@@ -49,18 +49,14 @@ pub(crate) enum Workload {
     /// Reads only, linearizable where the server supports it.
     Get,
     /// 50 % reads, 50 % writes.
+    #[value(skip)]
     YcsbA,
     /// 95 % reads, 5 % writes.
+    #[value(skip)]
     YcsbB,
-    /// Reads only, with Zipfian keys by default.
-    YcsbC,
-    /// 95 % reads of recent keys, 5 % inserts.
-    YcsbD,
-    /// 95 % scans, 5 % inserts. Only `bench ycsb` has it, because hash slots allow no scans.
+    /// 95 % scans, 5 % inserts.
     #[value(skip)]
     YcsbE,
-    /// 50 % reads, 50 % read-modify-writes.
-    YcsbF,
     /// Write every key once, and stop.
     #[value(skip)]
     Fill,
@@ -78,8 +74,6 @@ pub(crate) enum Access {
     Uniform,
     /// Zipfian, with exponent 0.99.
     Zipf,
-    /// One key gets half of the operations.
-    Hot,
     /// YCSB's scrambled Zipfian: ten billion ranks are hashed onto the keys, so the tail is
     /// heavier than that of `Zipf`.
     #[value(skip)]
@@ -98,10 +92,7 @@ impl Workload {
             Self::Get => "GET",
             Self::YcsbA => "YCSB A",
             Self::YcsbB => "YCSB B",
-            Self::YcsbC => "YCSB C",
-            Self::YcsbD => "YCSB D",
             Self::YcsbE => "YCSB E",
-            Self::YcsbF => "YCSB F",
             Self::Fill => "fill",
             Self::Only(op) => op.title(),
         }
@@ -113,15 +104,10 @@ impl Workload {
         is_ycsb || matches!(self, Self::Get | Self::Only(Op::Get | Op::GetPair))
     }
 
-    /// Returns whether its operations depend on earlier replies, and so cannot be pipelined.
-    pub(crate) fn is_sequential(self) -> bool {
-        matches!(self, Self::YcsbD | Self::YcsbF)
-    }
-
     /// Returns its default key distribution.
     pub(crate) fn access(self) -> Access {
         match self {
-            Self::YcsbA | Self::YcsbB | Self::YcsbC | Self::YcsbD | Self::YcsbF => Access::Zipf,
+            Self::YcsbA | Self::YcsbB => Access::Zipf,
             Self::YcsbE => Access::Scrambled,
             _ => Access::Uniform,
         }
@@ -163,35 +149,23 @@ impl Chooser {
             }));
             zipf_cdf.iter_mut().for_each(|share| *share /= sum);
         }
-        let next = if workload == Workload::Fill { thread } else { keys + thread };
         let random = SCATTER ^ (thread + 1);
-        Self { workload, access, random, keys, next, step: threads, zipf_cdf }
+        Self { workload, access, random, keys, next: thread, step: threads, zipf_cdf }
     }
 
-    /// Returns a client's next operation and key, or `None` once the workload is exhausted.
-    /// `pending_write` holds the key of the client's unfinished read-modify-write.
-    pub(super) fn choose(&mut self, pending_write: &mut Option<u64>) -> Option<(Op, u64)> {
-        if let Some(key) = pending_write.take() {
-            return Some((Op::Set, key));
-        }
+    /// Returns the next operation and key, or `None` once the workload is exhausted.
+    pub(super) fn choose(&mut self) -> Option<(Op, u64)> {
         let percent = self.random() % 100;
         let choice = match self.workload {
             Workload::Fill if self.next >= self.keys => return None,
             Workload::Fill => (Op::Set, self.new_key()),
             Workload::Set => (Op::Set, self.key()),
             Workload::Only(op) => (op, self.key()),
-            Workload::Get | Workload::YcsbC => (Op::Get, self.key()),
+            Workload::Get => (Op::Get, self.key()),
             Workload::YcsbA if percent < 50 => (Op::Set, self.key()),
             Workload::YcsbB if percent < 5 => (Op::Set, self.key()),
-            Workload::YcsbD if percent < 5 => (Op::Set, self.new_key()),
-            Workload::YcsbD => (Op::Get, self.next.saturating_sub(self.step + self.rank())),
             Workload::YcsbE if percent < 5 => (Op::Insert, self.random() % self.keys),
             Workload::YcsbE => (Op::Scan, self.key()),
-            Workload::YcsbF => {
-                let key = self.key();
-                *pending_write = (percent < 50).then_some(key);
-                (Op::Get, key)
-            }
             Workload::YcsbA | Workload::YcsbB => (Op::Get, self.key()),
         };
         Some(choice)
@@ -208,12 +182,10 @@ impl Chooser {
     }
 
     pub(super) fn key(&mut self) -> u64 {
-        let even = self.random().is_multiple_of(2);
         match self.access {
-            Access::Hot if even => 0,
             Access::Zipf => self.rank().wrapping_mul(SCATTER) % self.keys.max(1),
             Access::Scrambled => fnv1a(scrambled_rank(self.fraction())) % self.keys.max(1),
-            Access::Uniform | Access::Hot => self.random() % self.keys.max(1),
+            Access::Uniform => self.random() % self.keys.max(1),
         }
     }
 
@@ -255,8 +227,7 @@ mod tests {
 
     fn chosen(workload: Workload, access: Access, operations: usize) -> Vec<(Op, u64)> {
         let mut chooser = Chooser::new(workload, access, 1_000, (0, 1));
-        let mut pending_write = None;
-        (0..operations).map_while(|_| chooser.choose(&mut pending_write)).collect()
+        (0..operations).map_while(|_| chooser.choose()).collect()
     }
 
     fn writes(all: &[(Op, u64)]) -> f64 {
@@ -271,21 +242,10 @@ mod tests {
             (Workload::Get, 0.0),
             (Workload::YcsbA, 0.5),
             (Workload::YcsbB, 0.05),
-            (Workload::YcsbC, 0.0),
-            (Workload::YcsbD, 0.05),
             (Workload::YcsbE, 0.05),
-            (Workload::YcsbF, 1.0 / 3.0),
         ] {
             let found = writes(&chosen(workload, workload.access(), 40_000));
             assert!((found - share).abs() < 0.02, "{workload:?}: {found}");
-        }
-    }
-
-    #[test]
-    fn a_write_of_f_follows_the_read_of_its_key() {
-        let all = chosen(Workload::YcsbF, Access::Uniform, 400);
-        for (at, (_, key)) in all.iter().enumerate().filter(|(_, (op, _))| *op == Op::Set) {
-            assert!(all[..at].contains(&(Op::Get, *key)));
         }
     }
 
@@ -301,7 +261,6 @@ mod tests {
         assert!(most(Access::Uniform) < 0.01);
         assert!((0.1..0.2).contains(&most(Access::Zipf)), "{}", most(Access::Zipf));
         assert!((0.034..0.044).contains(&most(Access::Scrambled)));
-        assert!((0.48..0.52).contains(&most(Access::Hot)));
     }
 
     #[test]

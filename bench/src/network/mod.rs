@@ -1,4 +1,4 @@
-//! The loopback addresses of a cluster, with an optional delay and bandwidth between its nodes.
+//! The loopback addresses of a cluster, with an optional delay between its nodes.
 
 mod link;
 mod queue;
@@ -12,7 +12,7 @@ use self::relay::Relay;
 use crate::error::{BenchError, Context};
 use crate::process::{free_ports, is_listening, local};
 
-pub(crate) use link::{Link, parse_mbit, parse_millis};
+pub(crate) use link::Link;
 
 /// The addresses of one node. A server uses those that it needs.
 #[derive(Clone, Copy, Debug)]
@@ -65,16 +65,11 @@ impl Network {
         Err(BenchError::Usage("no free ports for flaredb".to_owned()))
     }
 
-    /// Changes the delay and bandwidth. Closes all relayed connections, so that the nodes keep no
+    /// Changes the delay. Closes all relayed connections, so that the nodes keep no
     /// estimates of the old path.
     pub(crate) fn set_link(&mut self, link: Link) -> Result<(), BenchError> {
         let direct = || BenchError::Usage("cannot change a network without a relay".to_owned());
         self.relay.as_mut().ok_or_else(direct)?.set_link(link).context("restarting the relay")
-    }
-
-    /// Returns the Unix group ID by which a firewall recognises the connections of a node.
-    pub(crate) fn gid(node: usize) -> u32 {
-        60_000 + node as u32
     }
 
     pub(crate) fn nodes(&self) -> &[Addresses] {
@@ -91,7 +86,7 @@ impl Network {
 
     /// Returns the median round-trip time of an idle network that is configured with `rtt`.
     pub(crate) fn measure_rtt(rtt: Duration) -> Result<Duration, BenchError> {
-        let network = Self::new(1, Link::new(rtt, None).if_limited())?;
+        let network = Self::new(1, Link::new(rtt).if_limited())?;
         let measure = || -> io::Result<Duration> {
             let (near, far) = network.connect()?;
             let mut times = [Duration::ZERO; 15];
@@ -123,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_relay_delivers_all_bytes_in_order_before_it_closes() {
-        let network = Network::new(1, Some(Link::new(Duration::from_millis(2), None))).unwrap();
+        let network = Network::new(1, Some(Link::new(Duration::from_millis(2)))).unwrap();
         let (mut near, mut far) = network.connect().unwrap();
         far.write_all(b"x").unwrap();
         near.read_exact(&mut [0]).unwrap();
@@ -143,11 +138,11 @@ mod tests {
         let listener = TcpListener::bind(listen_peer).unwrap();
         let connect = || (TcpStream::connect(peer).unwrap(), listener.accept().unwrap().0);
         let (mut old, _far) = connect();
-        network.set_link(Link::new(Duration::from_millis(2), Some(800.0))).unwrap();
+        network.set_link(Link::new(Duration::from_millis(2))).unwrap();
         assert!(old.read_exact(&mut [0]).is_err());
 
         let (mut near, mut far) = connect();
-        let sent = incompressible(100_003).repeat(100);
+        let sent = incompressible(100_003).repeat(400);
         let sender = std::thread::spawn(move || near.write_all(&sent).map(|()| sent));
         let mut received = Vec::new();
         far.read_to_end(&mut received).unwrap();

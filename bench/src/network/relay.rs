@@ -1,5 +1,4 @@
-//! A TCP relay that imposes a delay and a bandwidth in both directions. One thread serves all
-//! connections.
+//! A TCP relay that imposes a delay in both directions. One thread serves all connections.
 //!
 //! It drops nothing: when a queue is full, it stops reading from the sender.
 
@@ -7,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -17,14 +16,11 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 
 use super::Link;
-use super::queue::{Bottleneck, BufferPool, Chunk, Flush, Queue};
+use super::queue::{BufferPool, Chunk, Flush, Queue};
 
 /// The epoll token of the stop signal. A listener's token is its index, and the tokens of the two
 /// sockets of a connection differ in the lowest bit.
 const STOP: u64 = u64::MAX;
-/// `SO_RCVBUF` on a link with a bandwidth. Linux would otherwise grow the buffer to many megabytes,
-/// and so add seconds to the queue.
-const RECEIVE_BUFFER_BYTES: libc::c_int = 128 << 10;
 
 /// A listener, and the address to which its connections are forwarded.
 type Route = (TcpListener, SocketAddr);
@@ -75,9 +71,8 @@ impl Relay {
 
 struct Socket {
     stream: TcpStream,
-    /// The bytes on their way to this socket, and the index of the bottleneck that they pass.
+    /// The bytes on their way to this socket.
     output: Queue,
-    bottleneck: usize,
     /// Whether bytes are due that the socket has not accepted.
     is_blocked: bool,
     watched: EventFlags,
@@ -87,8 +82,6 @@ struct Worker {
     epoll: OwnedFd,
     link: Link,
     routes: Arc<[Route]>,
-    /// Two per route, one for each direction.
-    bottlenecks: Vec<Bottleneck>,
     next_token: u64,
     sockets: BTreeMap<u64, Socket>,
     /// The delivery time and destination of each chunk, earliest first.
@@ -106,7 +99,6 @@ impl Worker {
         Ok(Self {
             epoll,
             link,
-            bottlenecks: vec![Bottleneck::default(); 2 * routes.len()],
             next_token: 2 * routes.len() as u64,
             routes,
             sockets: BTreeMap::new(),
@@ -142,16 +134,13 @@ impl Worker {
         let Ok((inbound, _)) = listener.accept() else { return Ok(()) };
         // The node may not have started yet. Its peer then connects again.
         let Ok(outbound) = TcpStream::connect(to) else { return Ok(()) };
-        for (stream, bottleneck) in [(inbound, 2 * route), (outbound, 2 * route + 1)] {
+        for stream in [inbound, outbound] {
             stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
-            if self.link.bytes_per_second().is_some() {
-                limit_receive_buffer(&stream)?;
-            }
             let (token, watched) = (self.next_token, EventFlags::IN);
             epoll::add(&self.epoll, &stream, EventData::new_u64(token), watched)?;
             let output = Queue::default();
-            let socket = Socket { stream, output, bottleneck, is_blocked: false, watched };
+            let socket = Socket { stream, output, is_blocked: false, watched };
             self.sockets.insert(token, socket);
             self.next_token += 1;
         }
@@ -168,7 +157,7 @@ impl Worker {
 
     fn receive(&mut self, token: u64, now: Instant) {
         let Some(socket) = self.sockets.get(&token) else { return };
-        match self.pool.read(&socket.stream, self.link) {
+        match self.pool.read(&socket.stream) {
             Ok(chunk) if !chunk.bytes().is_empty() => self.enqueue(token ^ 1, chunk, now),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             _ => self.close(token, now),
@@ -177,7 +166,7 @@ impl Worker {
 
     fn enqueue(&mut self, token: u64, chunk: Chunk, now: Instant) {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
-        let due = self.bottlenecks[socket.bottleneck].schedule(self.link, now, chunk.bytes().len());
+        let due = now + self.link.delay();
         socket.output.push(due, chunk);
         self.timers.push(Reverse((due, token)));
     }
@@ -209,7 +198,7 @@ impl Worker {
 
     fn watch(&mut self, token: u64) -> io::Result<()> {
         let destination = self.sockets.get(&(token ^ 1));
-        let is_paused = destination.is_some_and(|socket| socket.output.is_full(self.link));
+        let is_paused = destination.is_some_and(|socket| socket.output.is_full());
         let Some(socket) = self.sockets.get_mut(&token) else { return Ok(()) };
         let mut wanted = EventFlags::empty();
         wanted.set(EventFlags::IN, !is_paused);
@@ -226,13 +215,4 @@ impl Worker {
         self.sockets.remove(&token);
         self.enqueue(token ^ 1, Chunk::default(), now);
     }
-}
-
-fn limit_receive_buffer(stream: &TcpStream) -> io::Result<()> {
-    let (fd, bytes) = (stream.as_raw_fd(), RECEIVE_BUFFER_BYTES);
-    let value = std::ptr::from_ref(&bytes).cast::<libc::c_void>();
-    let length = size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: the descriptor is open, and `value` points to `length` bytes that outlive the call.
-    let failed = unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVBUF, value, length) };
-    if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -20,7 +20,7 @@ pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
     for (n, node) in nodes.iter().enumerate() {
         let [client, peer, listen_peer] =
             [node.client, node.peer, node.listen_peer].map(|address| format!("http://{address}"));
-        let mut command = cluster.command(n)?;
+        let mut command = cluster.command()?;
         command
             .args(["--name", &format!("n{n}"), "--log-level", "warn"])
             .args(["--listen-client-urls", &client])

@@ -1,14 +1,14 @@
 //! FlareDB: three nodes in one process, as `flaredb dev` runs them, or one process per node.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::{Cluster, FlaredbMode, reply_contains};
-use crate::error::{BenchError, Context};
+use crate::error::BenchError;
 use crate::load::{Connection, Protocol, Reply, Routing, SLOTS, Target, call};
 use crate::network::Network;
 use crate::process::Server;
@@ -29,14 +29,9 @@ pub(crate) struct Group {
 pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
     let nodes = cluster.setup.nodes;
     match &cluster.setup.flaredb {
-        FlaredbMode::External(at) => {
-            let node = at.to_socket_addrs().context(format!("resolving {at}"))?.next();
-            let unresolved = || BenchError::Usage(format!("{at} resolves to no address"));
-            return target(node.ok_or_else(unresolved)?);
-        }
         FlaredbMode::Dev(arguments) => {
             cluster.network = Network::for_dev(nodes)?;
-            let (mut command, port) = (cluster.command(0)?, cluster.client(0).port());
+            let (mut command, port) = (cluster.command()?, cluster.client(0).port());
             command.args(["dev", "--nodes", &nodes.to_string(), "--port", &port.to_string()]);
             command.arg("--data").arg(cluster.data_dir(0)).args(arguments);
             cluster.spawn(0, &mut command)?;
@@ -77,7 +72,7 @@ impl Cluster {
 
     /// Runs `flaredb admin` against the first node, with the space-separated arguments of `line`.
     pub(crate) fn admin(&self, line: &str, timeout: Duration) -> Result<(), BenchError> {
-        let mut command = self.command(0)?;
+        let mut command = self.command()?;
         command.args(["admin", "--at", &self.client(0).to_string()]);
         command.args(["--timeout", &format!("{}s", timeout.as_secs())]).args(line.split(' '));
         let log = self.scratch.path().join(format!("admin-{}.log", line.replace(' ', "-")));
@@ -123,11 +118,6 @@ pub(crate) fn ownership(control: &mut Connection, group: u64) -> Result<Value, B
         Some(failure) => Err(BenchError::Reply(format!("the handoff failed: {failure}"))),
         None => Ok(ownership),
     }
-}
-
-/// Requests a snapshot of group 1 that covers `index`. Returns the index of its newest snapshot.
-pub(crate) fn request_snapshot(control: &mut Connection, index: u64) -> Result<u64, BenchError> {
-    control.query(&format!("FLARE.ADMIN SNAPSHOT 1 {index}"))
 }
 
 /// Returns whether every slot has a reachable leader.

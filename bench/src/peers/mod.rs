@@ -11,7 +11,6 @@ mod redis;
 mod setup;
 
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -24,7 +23,7 @@ use crate::network::{Link, Network};
 use crate::process::{Scratch, Server};
 
 pub(crate) use peer::Peer;
-pub(crate) use setup::{FlaredbMode, NetworkArgs, NodesArgs, ServerArgs, Setup};
+pub(crate) use setup::{FlaredbMode, ServerArgs, Setup};
 
 /// How often an operation is repeated because a leader moved, and the pause before each repeat.
 const LEADER_RETRIES: usize = 5;
@@ -80,8 +79,7 @@ impl Cluster {
         self.target = match self.setup.peer {
             Peer::Flaredb | Peer::FlaredbSingle => flaredb::start(self),
             Peer::FlaredbStandalone => flaredb::start(self).map(|_| self.standalone_target()),
-            Peer::Redis | Peer::RedisEverysec => redis::start(self),
-            Peer::RedisCluster => redis::start_sharded(self),
+            Peer::Redis => redis::start(self),
             Peer::RedisWaitaof | Peer::ValkeyWaitaof => redis::start_replicated(self),
             Peer::ValkeyCluster => redis::start_for_migration(self),
             Peer::Nats => nats::start(self),
@@ -92,14 +90,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the server's command for a node, without arguments.
-    fn command(&self, node: usize) -> Result<Command, BenchError> {
-        let Setup { peer, program, has_gids, .. } = &self.setup;
-        let mut command = Command::new(program.clone().map_or_else(|| peer.find_program(), Ok)?);
-        if *has_gids {
-            command.gid(Network::gid(node));
-        }
-        Ok(command)
+    /// Returns the server's command, without arguments.
+    fn command(&self) -> Result<Command, BenchError> {
+        let Setup { peer, program, .. } = &self.setup;
+        Ok(Command::new(program.clone().map_or_else(|| peer.find_program(), Ok)?))
     }
 
     /// Starts the process of the next node, or replaces that of a killed node.
@@ -117,7 +111,7 @@ impl Cluster {
     fn spawn_configured(&mut self, node: usize, settings: &str) -> Result<(), BenchError> {
         let (data, addresses) = (self.data_dir(node), self.network.nodes()[node]);
         let mut text = format!("node = {}\ncluster = \"bench\"\ndata = {data:?}\n", node + 1);
-        // Older releases lack this key.
+        // Only a node behind the relay listens at another address.
         if addresses.listen_peer != addresses.peer {
             text += &format!("listen_peer = \"{}\"\n", addresses.listen_peer);
         }
@@ -126,7 +120,7 @@ impl Cluster {
         text += &format!("{settings}\n{members}");
         let config = data.with_extension("toml");
         fs::write(&config, text).context(format!("writing {}", config.display()))?;
-        self.spawn(node, self.command(node)?.args(["start", "--config"]).arg(config))
+        self.spawn(node, self.command()?.args(["start", "--config"]).arg(config))
     }
 
     /// Waits until `is_ready` holds for the client address of every process.

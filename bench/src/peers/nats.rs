@@ -28,7 +28,7 @@ pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
         );
         let path = cluster.data_dir(n).with_extension("conf");
         fs::write(&path, config).context(format!("writing {}", path.display()))?;
-        cluster.spawn(n, cluster.command(n)?.arg("-c").arg(path))?;
+        cluster.spawn(n, cluster.command()?.arg("-c").arg(path))?;
         cluster.servers[n].wait_until(|| is_listening(node.client))?;
     }
     let mut leaders = [None; STREAMS];

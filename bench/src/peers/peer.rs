@@ -23,10 +23,6 @@ pub(crate) enum Peer {
     Chainfire,
     /// One Redis server with `appendfsync always`.
     Redis,
-    /// One Redis server with `appendfsync everysec`.
-    RedisEverysec,
-    /// A Redis Cluster of three primaries with `appendfsync always` and no replicas.
-    RedisCluster,
     /// A Redis primary (7.2 or later) with two replicas, `appendfsync always` and WAITAOF.
     RedisWaitaof,
     /// The same with Valkey.
@@ -62,8 +58,6 @@ impl Peer {
             Self::FlaredbStandalone => "one FlareDB, standalone",
             Self::Chainfire => "ChainFire",
             Self::Redis => "one Redis",
-            Self::RedisEverysec => "one Redis, everysec",
-            Self::RedisCluster => "three Redis",
             Self::RedisWaitaof => "Redis, WAITAOF",
             Self::ValkeyWaitaof => "Valkey, WAITAOF",
             Self::Nats => "NATS JetStream",
@@ -95,11 +89,7 @@ impl Peer {
     /// Returns its default number of nodes.
     pub(crate) fn nodes(self) -> usize {
         match self {
-            Self::FlaredbSingle
-            | Self::FlaredbStandalone
-            | Self::Redis
-            | Self::RedisEverysec
-            | Self::Unreplicated => 1,
+            Self::FlaredbSingle | Self::FlaredbStandalone | Self::Redis | Self::Unreplicated => 1,
             _ => 3,
         }
     }
@@ -119,9 +109,7 @@ impl Peer {
                 ("flaredb", "cargo build --release -p flaredb")
             }
             Self::Chainfire => ("chainfire", "cargo build --release -p chainfire"),
-            Self::Redis | Self::RedisEverysec | Self::RedisCluster | Self::RedisWaitaof => {
-                ("redis-server", "apt-get install redis-server")
-            }
+            Self::Redis | Self::RedisWaitaof => ("redis-server", "apt-get install redis-server"),
             Self::ValkeyWaitaof | Self::ValkeyCluster => {
                 ("valkey-server", "conda install -c conda-forge valkey-server")
             }

@@ -7,7 +7,7 @@ use crate::load::{Protocol, Target, call};
 pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
     let nodes = cluster.network.nodes().to_vec();
     for (index, node) in nodes.iter().enumerate() {
-        let mut command = cluster.command(index)?;
+        let mut command = cluster.command()?;
         if cluster.peer().is_ranges() {
             command
                 .args(["ycsb-node", &format!("--id={}", index + 1)])

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{Cluster, Peer, flaredb, reply_contains};
+use super::{Cluster, flaredb, reply_contains};
 use crate::error::{BenchError, Context};
 use crate::load::{Connection, Protocol, Reply, SLOTS, Target, call};
 
@@ -41,12 +41,6 @@ fn is_durable_everywhere(primary: SocketAddr, replicas: usize) -> Result<bool, B
     Ok(flushed == Reply::List(vec![Reply::Integer(1), Reply::Integer(replicas as i64)]))
 }
 
-/// Starts primaries with equal shares of the slots.
-pub(super) fn start_sharded(cluster: &mut Cluster) -> Result<Target, BenchError> {
-    form_cluster(cluster, cluster.setup.nodes, &[])?;
-    flaredb::target(cluster.client(0))
-}
-
 /// Starts a primary with all slots, an empty primary, and then replicas of the two in turn.
 pub(super) fn start_for_migration(cluster: &mut Cluster) -> Result<Target, BenchError> {
     // Replicas stay with the empty primary, and stay connected during a bulk load.
@@ -55,7 +49,7 @@ pub(super) fn start_for_migration(cluster: &mut Cluster) -> Result<Target, Bench
         ["--client-output-buffer-limit", "replica 0 0 0"],
         ["--repl-diskless-sync-delay", "0"],
     ];
-    form_cluster(cluster, 1, options.as_flattened())?;
+    form_cluster(cluster, options.as_flattened())?;
     let id = |node| call(cluster.client(node), "CLUSTER MYID").map(|reply| reply.text());
     let primaries = [id(0)?, id(1)?].map(Option::unwrap_or_default);
     for node in 2..cluster.setup.nodes {
@@ -70,16 +64,15 @@ pub(super) fn start_for_migration(cluster: &mut Cluster) -> Result<Target, Bench
     flaredb::target(cluster.client(0))
 }
 
-/// Starts a Redis Cluster, and divides the slots among its first `owners` nodes.
-fn form_cluster(cluster: &mut Cluster, owners: usize, options: &[&str]) -> Result<(), BenchError> {
+/// Starts a Redis Cluster, and gives all slots to its first node.
+fn form_cluster(cluster: &mut Cluster, options: &[&str]) -> Result<(), BenchError> {
     let nodes = cluster.network.nodes().to_vec();
     for (node, addresses) in nodes.iter().enumerate() {
         let bus = addresses.listen_peer.port().to_string();
         let options = [&["--cluster-enabled", "yes", "--cluster-port", &bus], options].concat();
         spawn(cluster, node, addresses.client, &options)?;
-        if node < owners {
-            let (first, last) = (node * SLOTS / owners, (node + 1) * SLOTS / owners - 1);
-            call(addresses.client, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"))?;
+        if node == 0 {
+            call(addresses.client, &format!("CLUSTER ADDSLOTSRANGE 0 {}", SLOTS - 1))?;
         }
         for other in &nodes[..node] {
             let (port, bus) = (other.client.port(), other.listen_peer.port());
@@ -98,11 +91,10 @@ fn spawn(
 ) -> Result<(), BenchError> {
     let dir = cluster.data_dir(node);
     std::fs::create_dir_all(&dir).context(format!("creating {}", dir.display()))?;
-    let fsync = if cluster.peer() == Peer::RedisEverysec { "everysec" } else { "always" };
-    let mut command = cluster.command(node)?;
+    let mut command = cluster.command()?;
     command
         .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
-        .args(["--appendonly", "yes", "--appendfsync", fsync, "--save", ""])
+        .args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""])
         // An AOF rewrite during a run would be charged to the load.
         .args(["--auto-aof-rewrite-percentage", "0"])
         .args(options)

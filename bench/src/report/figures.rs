@@ -1,11 +1,11 @@
 //! The result format that all suites, goals and reports share.
 //!
-//! `bench compare` matches saved figures by `what` and `who`, so those strings must not change.
+//! `results.toml` finds saved figures by `what` and `who`, so those strings must not change.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// The role of a system in a comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
     /// A part of this project.
@@ -17,7 +17,7 @@ pub(crate) enum Role {
 }
 
 /// The direction in which a figure improves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Better {
     /// Higher is better, as for a rate.
@@ -37,7 +37,7 @@ pub(crate) const CONTROL: Who<'static> = (Role::Limit, "control");
 pub(crate) const MILLIS: Unit = ("ms", Better::Less);
 
 /// One measurement of one system.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Figure {
     /// The name of the measurement, the same for all systems.
     pub(crate) what: String,
@@ -62,7 +62,7 @@ impl Figure {
 }
 
 /// All figures of a run, in the order in which they were measured.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Figures(pub(crate) Vec<Figure>);
 

@@ -37,23 +37,7 @@ pub(crate) struct Verdict {
     pub(crate) peer: String,
     /// The hardware limit or baseline.
     pub(crate) limit: String,
-    /// `None` if a test covers the goal. `ours` then holds the test command.
-    pub(crate) reached: Option<bool>,
-}
-
-impl Verdict {
-    /// Returns a goal that a test covers instead of a measurement.
-    pub(crate) fn tested(what: &str, asked: &str, test: &str) -> Self {
-        let (peer, limit, reached) = (String::new(), String::new(), None);
-        Self {
-            what: what.to_owned(),
-            asked: asked.to_owned(),
-            ours: test.to_owned(),
-            peer,
-            limit,
-            reached,
-        }
-    }
+    pub(crate) reached: bool,
 }
 
 /// Returns the verdict on a goal, or `None` if a figure that it needs is missing.
@@ -100,7 +84,7 @@ pub(super) fn judge(figures: &Figures, goal: &Goal<'_>) -> Option<Verdict> {
         ours: with_unit(ours.median(), &ours.unit),
         peer: compare(best(Role::Peer)),
         limit: compare(best(Role::Limit)),
-        reached: Some(reached),
+        reached,
     })
 }
 
@@ -125,9 +109,9 @@ pub(super) fn print(verdicts: &[Verdict]) {
             .text("result", &verdict.ours)
             .text("peer", &verdict.peer)
             .text("limit", &verdict.limit)
-            .text("verdict", if verdict.reached == Some(true) { "reached" } else { "not reached" })
+            .text("verdict", if verdict.reached { "reached" } else { "not reached" })
     };
-    let reached = verdicts.iter().filter(|verdict| verdict.reached == Some(true)).count();
+    let reached = verdicts.iter().filter(|verdict| verdict.reached).count();
     let legend = "×: result divided by the peer or limit, median of the per-round ratios";
     let legend = format!("{legend}\ngoals reached: {reached} of {}", verdicts.len());
     print_table(verdicts.iter().map(row), &legend);
@@ -156,16 +140,16 @@ mod tests {
     #[test]
     fn medians_decide() {
         let verdict = one("rate", Bound::Ratio(3.0, "them")).unwrap();
-        assert_eq!(verdict.reached, Some(true));
+        assert!(verdict.reached);
         assert_eq!(verdict.asked, "≥ 3 × them");
         assert_eq!(verdict.peer, "them 20.0 (× 3.00)");
         assert_eq!(verdict.limit, "disk 120 (× 0.50)");
-        assert_eq!(one("rate", Bound::Ratio(3.1, "them")).unwrap().reached, Some(false));
+        assert!(!one("rate", Bound::Ratio(3.1, "them")).unwrap().reached);
     }
 
     #[test]
     fn of_times_less_is_asked() {
-        let reached = |asked| one("time", asked).unwrap().reached.unwrap();
+        let reached = |asked| one("time", asked).unwrap().reached;
         assert!(reached(Bound::Ratio(0.5, "them")) && !reached(Bound::Ratio(0.3, "them")));
         assert!(reached(Bound::Value(4.0)) && !reached(Bound::Value(3.9)));
     }

@@ -1,11 +1,8 @@
-//! The report that every suite returns, and its output as tables, JSON and HTML.
+//! The report that every suite returns, and its output as tables and JSON.
 
 mod charts;
-mod compare;
 mod figures;
 mod goals;
-mod page;
-mod percentiles;
 mod table;
 
 use std::path::Path;
@@ -13,22 +10,19 @@ use std::path::Path;
 use serde::Serialize;
 use serde_json::Value;
 
-use self::goals::Goal;
+use self::goals::{Goal, Verdict};
 use crate::error::{BenchError, Context};
 use crate::machine::Machine;
 
-pub(crate) use charts::{Axis, Chart, Line};
-pub(crate) use compare::{CompareArgs, run as compare};
+pub(crate) use charts::{Chart, Line};
 pub(crate) use figures::{
     Better, CONTROL, Figures, MILLIS, OURS, Role, Unit, Who, distinct, format_number, median,
     median_ratio, range, ratios,
 };
-pub(crate) use goals::{Bound, Verdict};
-pub(crate) use page::{Page, Part};
-pub(crate) use percentiles::Percentiles;
+pub(crate) use goals::Bound;
 pub(crate) use table::{Cells, print_figures, print_table};
 
-/// The results of one or more suites.
+/// The results of a suite.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Report {
     /// The JSON keys that are specific to the suite.
@@ -40,10 +34,6 @@ pub(crate) struct Report {
     /// The rates of the invalid rounds that saturated the load generator. They get no verdict.
     lower_bounds: Figures,
     verdicts: Vec<Verdict>,
-    #[serde(skip)]
-    charts: Vec<Chart>,
-    #[serde(skip)]
-    latencies: Vec<Percentiles>,
     #[serde(skip)]
     deferred_error: Option<String>,
 }
@@ -76,18 +66,6 @@ impl Report {
         self.verdicts.extend(goals::judge(&self.figures, &Goal { what, who, bound }));
     }
 
-    pub(crate) fn add_verdict(&mut self, verdict: Verdict) {
-        self.verdicts.push(verdict);
-    }
-
-    pub(crate) fn add_chart(&mut self, chart: Chart) {
-        self.charts.push(chart);
-    }
-
-    pub(crate) fn add_latency(&mut self, latency: Percentiles) {
-        self.latencies.push(latency);
-    }
-
     /// Records a failed measurement, which makes the exit code 2.
     pub(crate) fn add_invalid(&mut self, reason: String) {
         self.invalid.push(reason);
@@ -117,17 +95,6 @@ impl Report {
         Self { details, ..self }
     }
 
-    /// Appends the results of another suite, without its details.
-    pub(crate) fn extend(&mut self, other: Self) {
-        self.invalid.extend(other.invalid);
-        self.figures.0.extend(other.figures.0);
-        self.lower_bounds.0.extend(other.lower_bounds.0);
-        self.verdicts.extend(other.verdicts);
-        self.charts.extend(other.charts);
-        self.latencies.extend(other.latencies);
-        self.deferred_error = self.deferred_error.take().or(other.deferred_error);
-    }
-
     pub(crate) fn figures(&self) -> &Figures {
         &self.figures
     }
@@ -145,11 +112,6 @@ impl Report {
     pub(crate) fn print_summary(&self) {
         goals::print(&self.verdicts);
         self.invalid.iter().for_each(|reason| println!("failed: {reason}"));
-    }
-
-    /// Writes one `.hgrm` file per latency distribution, and returns the file names.
-    pub(crate) fn save_latencies(&self, dir: &Path) -> Result<Vec<String>, BenchError> {
-        self.latencies.iter().map(|latency| latency.save(dir)).collect()
     }
 
     pub(crate) fn save_json(&self, machine: &Machine, path: &Path) -> Result<(), BenchError> {

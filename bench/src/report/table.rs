@@ -118,7 +118,7 @@ mod tests {
         report.add("x", (Role::Peer, "b"), ("M/s", Better::More), vec![2.0, 2.0]);
         report.judge("x", Bound::Ratio(2.0, "b"));
         let verdict = &report.verdicts[0];
-        assert_eq!((verdict.reached, &*verdict.peer), (Some(true), "b 2.00 (× 2.25)"));
+        assert_eq!((verdict.reached, &*verdict.peer), (true, "b 2.00 (× 2.25)"));
         assert_eq!(format_rounds(&report.figures.0[0].rounds), "4.50 (4.00..5.00)");
     }
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use self::keys::KeySet;
 use crate::error::BenchError;
-use crate::load::{Access, LoadArgs, Measured, OnError, Plan, Shape, Target};
+use crate::load::{LoadArgs, Measured, OnError, Plan, Shape, Target};
 use crate::peers::{Cluster, Peer};
 
 pub(crate) use keys::{GROUPS, first_pair};
-pub(crate) use results::{CPU, MAX, Metric, P50, P99, PER_CPU, RATE, Results, Sample};
+pub(crate) use results::{Metric, P50, P99, PER_CPU, RATE, Results, Sample};
 
 /// The ports that the clients of a row connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,8 +112,6 @@ pub(crate) struct Runner {
     pub(crate) warmup: Duration,
     pub(crate) measured: Duration,
     pub(crate) on_error: OnError,
-    /// Replaces the key distribution of the workloads.
-    pub(crate) access: Option<Access>,
 }
 
 impl Runner {
@@ -122,22 +120,22 @@ impl Runner {
     pub(crate) fn new(load: LoadArgs, seconds: u64) -> Self {
         let measured = Duration::from_secs(seconds);
         let warmup = (measured / 4).min(Duration::from_secs(1));
-        Self { load, warmup, measured, on_error: OnError::Stop, access: None }
+        Self { load, warmup, measured, on_error: OnError::Stop }
     }
 
     /// Returns a plan that uses all keys.
     pub(crate) fn plan(&self, shape: Shape) -> Plan {
         let plan = self.load.plan(shape, self.warmup, self.measured);
-        Plan { on_error: self.on_error, access: self.access.unwrap_or(plan.access), ..plan }
+        Plan { on_error: self.on_error, ..plan }
     }
 
-    /// Measures a row, and repeats that if a leader moves or the machine is busy.
+    /// Measures a row, and repeats that if a leader moves.
     pub(crate) fn measure(&self, cluster: &mut Cluster, row: &Row) -> Result<Measured, BenchError> {
-        cluster.with_stable_leaders(|cluster| self.load.undisturbed(|| self.attempt(cluster, row)))
+        cluster.with_stable_leaders(|cluster| self.attempt(cluster, row))
     }
 
     /// Measures a row once.
-    pub(crate) fn attempt(&self, cluster: &Cluster, row: &Row) -> Result<Measured, BenchError> {
+    fn attempt(&self, cluster: &Cluster, row: &Row) -> Result<Measured, BenchError> {
         let keys = row.keys.resolve(self.load.keys, cluster.target())?;
         let plan = Plan { keys, ..self.plan(row.shape) };
         let measured = cluster.run_on(&row.target(cluster), &plan)?;

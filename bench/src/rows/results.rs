@@ -22,7 +22,7 @@ pub(crate) struct Sample {
     p99_millis: f64,
     max_millis: f64,
     control_millis: Option<f64>,
-    /// CPU time of all servers per operation, and its inverse. Both are 0 for an external cluster.
+    /// CPU time of all servers per operation, and its inverse.
     cpu_micros: f64,
     per_cpu_second: f64,
     slowest_client: f64,
@@ -74,8 +74,8 @@ pub(crate) const RATE: Metric =
     Metric { suffix: "", unit: ("ops/s", Better::More), value: |s| s.per_second };
 pub(crate) const P50: Metric = Metric { suffix: ", p50", unit: MILLIS, value: |s| s.p50_millis };
 pub(crate) const P99: Metric = Metric { suffix: ", p99", unit: MILLIS, value: |s| s.p99_millis };
-pub(crate) const MAX: Metric = Metric { suffix: ", max", unit: MILLIS, value: |s| s.max_millis };
-pub(crate) const CPU: Metric =
+const MAX: Metric = Metric { suffix: ", max", unit: MILLIS, value: |s| s.max_millis };
+const CPU: Metric =
     Metric { suffix: ", CPU", unit: ("µs/op", Better::Less), value: |s| s.cpu_micros };
 pub(crate) const PER_CPU: Metric = Metric {
     suffix: ", cost",

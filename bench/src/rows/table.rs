@@ -1,6 +1,6 @@
 //! The table of rows, in one slice per preset.
 //!
-//! `bench compare` matches figures by name, so the names must not change.
+//! `results.toml` finds figures by name, so the names must not change.
 
 use super::{KeySet, Route, Row};
 use crate::load::{Op, Shape, Workload};
@@ -50,11 +50,7 @@ pub(crate) const BATCHES: [Row; 11] = [
     row("{}", Op::Script, 20, 1).route(Route::AllNodes).keys(KeySet::OnePair(3)),
 ];
 
-/// `bench txn --part cpu`
-pub(crate) const SINGLE_KEY: [Row; 2] =
-    [row("single-key {}", Op::Get, 50, 16), row("single-key {}", Op::Set, 50, 16)];
-
-/// `bench types --part rates`. The first row is the baseline of the others.
+/// `bench types`. The first row is the baseline of the others.
 pub(crate) const COLLECTIONS: [Row; 4] = [
     row("{}", Op::Set, 50, 16),
     row("{}", Op::Lpush, 50, 16),

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
 use super::transfers::{self, Scenario, Transfer, TransferArgs};
 use crate::error::BenchError;
 use crate::load::{bulk_slot, bulk_write};
-use crate::peers::{Cluster, NodesArgs, Peer, Setup};
+use crate::peers::{Cluster, Peer, ServerArgs};
 use crate::probe::{Latency, Probe};
 use crate::random::incompressible;
 use crate::report::{Bound, MILLIS, OURS, Report, Role, print_table};
@@ -17,16 +17,19 @@ use crate::wait::poll;
 
 const EXAMPLES: &str = "Examples:
   bench catchup --dir /var/lib/flaredb
-  bench catchup --mib 256 --rate 200
-  bench catchup --transfers --rtt 1,10,50
-  bench catchup --transfers --row repair,on-disk-repair --rtt 10
-  bench catchup --transfers --loaded --rtt 1 --rounds 5";
+  bench catchup --mib 256
+  bench catchup --transfers --rtt 1ms,10ms,50ms
+  bench catchup --transfers --loaded --rtt 1ms --rounds 5";
 
 const GROUPS: usize = 16;
 /// The bulk load goes to the groups up to this ID, and the probe to the others.
 const FILLED: u64 = 4;
 /// The keys that the bulk load writes to one group before it moves to the next.
 const BATCH_KEYS: u64 = 16 << 10;
+/// The size of each value of the bulk load.
+const VALUE_BYTES: usize = 4096;
+/// The rate of 128-byte SETs to the other groups, per second.
+const PROBE_RATE: u64 = 500;
 /// The names of the two phases that the goal compares.
 const CATCHING_UP: &str = "it catches up";
 const NODE_DOWN: &str = "one away";
@@ -37,14 +40,6 @@ const POLL: Duration = Duration::from_millis(250);
 /// Nodes that have taken no snapshot for this long have finished with the bulk load.
 const SNAPSHOTS_IDLE: Duration = Duration::from_secs(3);
 
-/// A measurement of `--transfers`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Row {
-    Repair,
-    Move,
-    OnDiskRepair,
-}
-
 /// Arguments of `bench catchup`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -52,13 +47,6 @@ pub(crate) struct CatchupArgs {
     /// Data to write to distinct keys while the node is down, or before --transfers, in MiB.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// Value size of that data, in bytes (20000 by default with --transfers).
-    #[arg(long, default_value_t = 4096)]
-    #[arg(default_value_if("transfers", "true", transfers::VALUE_BYTES))]
-    bytes: usize,
-    /// Rate of 128-byte SETs to the other groups, per second.
-    #[arg(long, default_value_t = 500)]
-    rate: u64,
     /// Duration of the warm-up and of each baseline phase, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
@@ -66,20 +54,10 @@ pub(crate) struct CatchupArgs {
     #[arg(long, default_value_t = 1, requires = "transfers")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Rows of --transfers, comma-separated [default: all; with --loaded, repair and move].
-    #[arg(long, value_enum, value_delimiter = ',', requires = "transfers")]
-    row: Vec<Row>,
     #[command(flatten)]
     transfer: TransferArgs,
     #[command(flatten)]
-    nodes: NodesArgs,
-}
-
-impl CatchupArgs {
-    fn selects(&self, row: Row) -> bool {
-        let is_default = row != Row::OnDiskRepair || !self.transfer.is_loaded();
-        if self.row.is_empty() { is_default } else { self.row.contains(&row) }
-    }
+    server: ServerArgs,
 }
 
 /// The write latency of the other groups in one phase.
@@ -92,26 +70,20 @@ struct Phase {
 
 pub(crate) fn run(args: &CatchupArgs) -> Result<Report, BenchError> {
     if args.transfer.is_enabled() {
-        let selected: Vec<Transfer> =
-            [(Row::Repair, Transfer::Repair), (Row::Move, Transfer::Move)]
-                .into_iter()
-                .filter_map(|(row, transfer)| args.selects(row).then_some(transfer))
-                .collect();
         let scenario = Scenario {
-            transfers: &selected,
-            has_disk_repair: args.selects(Row::OnDiskRepair),
-            nodes: &args.nodes,
+            transfers: &[Transfer::Repair, Transfer::Move],
+            // The on-disk repair has no clients.
+            has_disk_repair: !args.transfer.is_loaded(),
+            server: &args.server,
             bytes: args.mib << 20,
-            value_bytes: args.bytes as u64,
             rounds: args.rounds,
-            probe_rate: args.rate,
+            probe_rate: PROBE_RATE,
             baseline: Duration::from_secs(args.seconds),
         };
         return transfers::run(&args.transfer, &scenario);
     }
-    let link = args.transfer.single_link(args.rate)?;
-    let mut cluster = Cluster::start(Setup { link, ..args.nodes.setup(Peer::Flaredb, GROUPS) })?;
-    let probe = Probe::start(&cluster, FILLED, args.rate)?;
+    let mut cluster = Cluster::start(args.server.processes(Peer::Flaredb, GROUPS))?;
+    let probe = Probe::start(&cluster, FILLED, PROBE_RATE)?;
     let since =
         |name, from| probe.between(from, Instant::now()).map(|latency| Phase { name, latency });
     let baseline = |name| {
@@ -122,7 +94,7 @@ pub(crate) fn run(args: &CatchupArgs) -> Result<Report, BenchError> {
     baseline("warm-up")?;
     let mut phases = vec![baseline("three nodes")?];
     cluster.server(KILLED).kill();
-    fill(&cluster, args.mib << 20, args.bytes)?;
+    fill(&cluster, args.mib << 20)?;
     wait_for_snapshots(&cluster, &probe)?;
     phases.push(baseline(NODE_DOWN)?);
     let restarted = Instant::now();
@@ -154,11 +126,11 @@ pub(crate) fn run(args: &CatchupArgs) -> Result<Report, BenchError> {
 }
 
 /// Writes `bytes` to distinct keys of the groups up to [`FILLED`].
-fn fill(cluster: &Cluster, bytes: u64, value_bytes: usize) -> Result<(), BenchError> {
+fn fill(cluster: &Cluster, bytes: u64) -> Result<(), BenchError> {
     let started = Instant::now();
-    let wanted = bytes / value_bytes.max(1) as u64;
+    let wanted = bytes / VALUE_BYTES as u64;
     let (mut done, mut next) = (0u64, 0u64);
-    let value = incompressible(value_bytes);
+    let value = incompressible(VALUE_BYTES);
     for group in (1..=FILLED).cycle() {
         if done >= wanted {
             break;
@@ -176,7 +148,7 @@ fn fill(cluster: &Cluster, bytes: u64, value_bytes: usize) -> Result<(), BenchEr
         bulk_write(cluster.client(at.leader - 1), &numbers, &value)?;
         next = numbers.last().map_or(next, |last| last + 1);
         done += count;
-        let mib = (done * value_bytes as u64) >> 20;
+        let mib = (done * VALUE_BYTES as u64) >> 20;
         eprint!("\rwritten: {mib} MiB after {:.1} s ", started.elapsed().as_secs_f64());
     }
     eprintln!();
@@ -212,23 +184,4 @@ fn wait_until_caught_up(cluster: &Cluster, probe: &Probe) -> Result<(), BenchErr
     });
     eprintln!();
     result
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::parse_args;
-
-    #[test]
-    fn rows_can_be_selected_and_the_on_disk_repair_takes_no_load() {
-        let selected = |line: &str| {
-            let args: CatchupArgs = parse_args(line);
-            [Row::Repair, Row::Move, Row::OnDiskRepair].map(|row| args.selects(row))
-        };
-        assert_eq!(selected("--transfers"), [true, true, true]);
-        assert_eq!(selected("--transfers --loaded"), [true, true, false]);
-        assert_eq!(selected("--transfers --row move,on-disk-repair"), [false, true, true]);
-        let error = run(&parse_args("--transfers --loaded --row on-disk-repair")).unwrap_err();
-        assert!(error.to_string().contains("--loaded"), "{error}");
-    }
 }

@@ -1,13 +1,10 @@
 //! The benchmark suites.
 
-pub(crate) mod all;
 pub(crate) mod catchup;
 pub(crate) mod cluster;
 pub(crate) mod core;
 pub(crate) mod cost;
 pub(crate) mod deployed;
-pub(crate) mod faults;
-pub(crate) mod limits;
 pub(crate) mod reshard;
 pub(crate) mod scale;
 pub(crate) mod shards;

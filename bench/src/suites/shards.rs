@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use engine::{ApplyBatch, Engine, EngineConfig, GroupId, ShardHandle, StateMachine};
 use serde::Serialize;
 use serde_json::json;
@@ -20,7 +20,7 @@ use crate::report::{Better, Bound, Cells, OURS, Report, median, print_table, rat
 const EXAMPLES: &str = "Examples:
   bench shards --dir /var/lib/flaredb
   bench shards --shards 1,2,4,8 --seconds 5 --rounds 5
-  bench shards --work write,awaited-write --outstanding 64";
+  bench shards --shards 1 --outstanding 64";
 
 const LEGEND: &str = "\
 cores: CPU use of the node, including the client, which runs on the shards
@@ -32,6 +32,8 @@ const TWO_SHARD_GOAL: f64 = 1.5e6;
 const AWAITED_RATIO: f64 = 0.9;
 /// Groups of each shard.
 const GROUPS: usize = 4;
+/// Small commands keep the run CPU-bound.
+const COMMAND_BYTES: usize = 16;
 const WARMUP: Duration = Duration::from_millis(500);
 
 /// Arguments of `bench shards`.
@@ -41,15 +43,9 @@ pub(crate) struct ShardsArgs {
     /// Shard counts, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
     shards: Vec<usize>,
-    /// Workloads, comma-separated.
-    #[arg(long, value_delimiter = ',', default_value = "write,awaited-write,read")]
-    work: Vec<Work>,
     /// Requests in flight per shard.
     #[arg(long, default_value_t = 1024)]
     outstanding: usize,
-    /// Command size, in bytes; small commands keep the run CPU-bound.
-    #[arg(long, default_value_t = 16)]
-    bytes: usize,
     /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 3)]
     seconds: u64,
@@ -62,7 +58,7 @@ pub(crate) struct ShardsArgs {
 }
 
 /// The kind of request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Work {
     /// Durable writes with callbacks.
@@ -74,6 +70,8 @@ enum Work {
 }
 
 impl Work {
+    const ALL: [Self; 3] = [Self::Write, Self::AwaitedWrite, Self::Read];
+
     fn title(self) -> &'static str {
         match self {
             Self::Write => "durable writes",
@@ -122,7 +120,7 @@ pub(crate) fn run(args: &ShardsArgs) -> Result<Report, BenchError> {
     let mut runs = Vec::new();
     for round in 1..=args.rounds {
         for &shards in &args.shards {
-            for &work in &args.work {
+            for work in Work::ALL {
                 let run = measure(args, shards, work, round)?;
                 let (title, rate) = (work.title(), run.per_second);
                 println!("round {round}  {shards} shard(s)  {title:<22} {rate:>10.0}/s");
@@ -145,7 +143,7 @@ fn measure(args: &ShardsArgs, shards: usize, work: Work, round: usize) -> Result
     }
     let load = Arc::new(Load {
         work,
-        command: vec![7; args.bytes],
+        command: vec![7; COMMAND_BYTES],
         stop: AtomicBool::new(false),
         done: (0..shards).map(|_| ReplyCount::default()).collect(),
     });
@@ -248,7 +246,7 @@ fn report(args: &ShardsArgs, runs: &[Run]) -> Report {
     };
     let rates = |shards, work| rounds(shards, work, |run| run.per_second);
     let (mut report, mut rows) = (Report::default(), Vec::new());
-    for &work in &args.work {
+    for work in Work::ALL {
         for &shards in &args.shards {
             let plural = if shards == 1 { "" } else { "s" };
             let what = format!("in the process, {shards} shard{plural}, {}", work.title());

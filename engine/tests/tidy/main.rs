@@ -70,6 +70,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "multi-raft",
             "wal",
             "net",
+            "flaredb-settings",
             "engine",
             "autopilot",
             "ranges",
@@ -77,7 +78,19 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "linearizability",
         ],
     ),
-    ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "ranges", "flaredb"]),
+    (
+        "bench",
+        &[
+            "raft-core",
+            "multi-raft",
+            "wal",
+            "net",
+            "flaredb-settings",
+            "engine",
+            "ranges",
+            "flaredb",
+        ],
+    ),
     ("bench-cost", &["engine", "ranges", "flaredb"]),
 ];
 

@@ -26,9 +26,7 @@ pub(super) fn add(
         let what = format!("{shape}, p50");
         report.add(&what, (Role::Limit, DURABLE_TRIPS), MILLIS, millis.collect());
     }
-    if shape.rate.is_none() {
-        judge(shape, report);
-    }
+    judge(shape, report);
 }
 
 fn judge(shape: Shape, report: &mut Report) {

@@ -1,19 +1,17 @@
 //! `bench cluster`: the same load on FlareDB and its peers, in alternating rounds on fresh data.
 
-mod charts;
 mod figures;
 
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, ValueEnum};
-use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::error::BenchError;
 use crate::limits;
-use crate::load::{Access, LoadArgs, Shape, Workload};
+use crate::load::{LoadArgs, Shape, Workload};
 use crate::peers::{Cluster, FlaredbMode, Peer, ServerArgs, Setup};
 use crate::process::Scratch;
 use crate::report::{Report, distinct};
@@ -21,15 +19,10 @@ use crate::rounds::rotated;
 use crate::rows::{Results, Row, Runner, Sample};
 
 const EXAMPLES: &str = "Examples:
-  bench cluster --target all --clients 50 --pipeline 1,16 --bytes 128 --seconds 5 --rounds 3
+  bench cluster --target all --clients 50 --pipeline 1,16 --seconds 5 --rounds 3
   bench cluster --target flaredb,redis --op get --json figures.json
-  bench cluster --target all,redis-everysec,redis-cluster --op set,get
   bench cluster --target chainfire,etcd --clients 1,64,256 --pipeline 1
-  bench cluster --target replicated --clients 256 --pipeline 1,16
-  bench cluster --op ycsb-a,ycsb-b,ycsb-c --access hot
-  bench cluster --clients 256 --pipeline 1 --rate 5000,10000,20000,40000
-  bench cluster --at 10.0.0.1:7001 --clients 500 --threads 8
-  bench cluster --target flaredb --flaredb-arg=--cores --flaredb-arg=1";
+  bench cluster --target replicated --clients 256 --pipeline 1,16";
 
 /// How long the disk is measured in each round.
 const LIMITS: Duration = Duration::from_secs(1);
@@ -52,25 +45,15 @@ pub(crate) struct ClusterArgs {
     /// Systems to measure, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "all", value_parser = target_names())]
     target: Vec<String>,
-    /// Measure a running FlareDB cluster through this node instead of starting servers.
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "target")]
-    at: Option<String>,
     /// Workloads, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "set")]
     op: Vec<Workload>,
-    /// Key distribution [default: uniform for set and get, zipf for YCSB].
-    #[arg(long, value_enum)]
-    access: Option<Access>,
     /// Client counts, comma-separated; a cluster client connects to every node.
     #[arg(long, value_delimiter = ',', default_value = "50")]
     clients: Vec<usize>,
     /// Pipeline depths (operations per batch), comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,16")]
     pipeline: Vec<usize>,
-    /// Fixed total rates in operations per second, comma-separated; latency counts from the
-    /// scheduled time [default: closed loop].
-    #[arg(long, value_delimiter = ',')]
-    rate: Vec<f64>,
     /// Duration of each measurement, in seconds, after a warm-up of up to 1 s.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
@@ -81,30 +64,19 @@ pub(crate) struct ClusterArgs {
     load: LoadArgs,
     #[command(flatten)]
     server: ServerArgs,
-    /// Extra argument for `flaredb dev` (repeatable).
-    #[arg(long = "flaredb-arg", allow_hyphen_values = true)]
-    flaredb_args: Vec<String>,
 }
 
 impl ClusterArgs {
     fn validate(&self) -> Result<(), BenchError> {
-        let zero = self.clients.contains(&0) || self.pipeline.contains(&0) || self.seconds == 0;
-        if zero || self.rate.iter().any(|rate| rate.is_nan() || *rate <= 0.0) {
-            let zero = "--clients, --pipeline, --rate and --seconds must be positive";
+        if self.clients.contains(&0) || self.pipeline.contains(&0) || self.seconds == 0 {
+            let zero = "--clients, --pipeline and --seconds must be positive";
             return Err(BenchError::Usage(zero.to_owned()));
-        }
-        if self.op.iter().any(|op| op.is_sequential())
-            && self.pipeline.iter().any(|depth| *depth > 1)
-        {
-            let text = "ycsb-d and ycsb-f depend on earlier replies; use --pipeline 1";
-            return Err(BenchError::Usage(text.to_owned()));
         }
         Ok(())
     }
 
     fn selects(&self, peer: Peer) -> bool {
         self.target.iter().any(|name| match name.as_str() {
-            _ if self.at.is_some() => peer == Peer::Flaredb,
             "all" => matches!(peer, Peer::Flaredb | Peer::Redis | Peer::Etcd),
             "replicated" => peer == Peer::Flaredb || Peer::REPLICATED.contains(&peer),
             name => Peer::from_str(name, false) == Ok(peer),
@@ -118,28 +90,16 @@ impl ClusterArgs {
             let flaredb = FlaredbMode::Processes(format!("cores = {cores}"));
             return Setup { flaredb, has_standalone: true, ..self.server.setup(peer) };
         }
-        let dev = FlaredbMode::Dev(self.flaredb_args.clone());
-        let flaredb = self.at.clone().map_or(dev, FlaredbMode::External);
-        Setup { flaredb, ..self.server.setup(peer) }
+        self.server.setup(peer)
     }
 
-    /// Returns every combination of the listed workloads, clients, pipelines and rates.
+    /// Returns every combination of the listed workloads, clients and pipelines.
     fn shapes(&self) -> Vec<Shape> {
-        let mut rates: Vec<Option<f64>> = self.rate.iter().copied().map(Some).collect();
-        if rates.is_empty() {
-            rates.push(None);
-        }
         let mut shapes = Vec::new();
         for &workload in &self.op {
             for &clients in &self.clients {
-                for &depth in &self.pipeline {
-                    shapes.extend(rates.iter().map(|&rate| Shape {
-                        workload,
-                        clients,
-                        depth,
-                        rate,
-                    }));
-                }
+                let shape = |&depth| Shape::closed_loop(workload, clients, depth);
+                shapes.extend(self.pipeline.iter().map(shape));
             }
         }
         shapes
@@ -155,8 +115,6 @@ struct Run {
     round: usize,
     #[serde(flatten)]
     sample: Sample,
-    #[serde(skip)]
-    latency: Histogram<u64>,
 }
 
 pub(crate) fn run(args: &ClusterArgs) -> Result<Report, BenchError> {
@@ -178,7 +136,6 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<Report, BenchError> {
     for &shape in &shapes {
         figures::add(shape, &results, &disk, &loopback, &mut report);
     }
-    charts::add(&shapes, &runs, &results, &mut report);
     Ok(report.with_details(json!({ "disk": disk, "loopback": loopback, "runs": runs })))
 }
 
@@ -190,7 +147,7 @@ fn measure(
     results: &mut Results,
     report: &mut Report,
 ) -> Vec<Run> {
-    let mut runner = Runner { access: args.access, ..Runner::new(args.load, args.seconds) };
+    let mut runner = Runner::new(args.load, args.seconds);
     runner.warmup = (runner.measured / 2).min(Duration::from_secs(1));
     let (mut runs, mut is_filled) = (Vec::new(), false);
     let cluster = Cluster::start_idle(args.setup(peer));
@@ -209,7 +166,7 @@ fn measure(
         is_filled |= needs_fill;
         results.add(&row.name(), peer.who(), &measured);
         let sample = Sample::new(&measured);
-        runs.push(Run { peer, shape, round, sample, latency: measured.latency });
+        runs.push(Run { peer, shape, round, sample });
     }
     runs
 }

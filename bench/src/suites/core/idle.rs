@@ -5,6 +5,9 @@ use crate::cores::{ELECTION_TICKS, HEARTBEAT_TICKS, System, create_idle, time_ti
 use crate::error::BenchError;
 use crate::report::{Better, Bound, Report, format_number};
 
+/// The idle groups of every core, and those of a further measurement of FlareDB alone.
+const GROUPS: usize = 10_000;
+const GROUPS_ALONE: usize = 100_000;
 /// The goal for nanoseconds per group and tick.
 const NANOS: f64 = 5.0;
 /// The goal for bytes per replica.
@@ -16,7 +19,7 @@ const QUICK_ROUNDS: usize = 3;
 /// Ticks per round of the FlareDB-only measurement with `--quick`.
 const QUICK_TICKS_ALONE: usize = 3 * HEARTBEAT_TICKS;
 
-/// Measures all cores with `--groups`, and then FlareDB with `--groups-alone`.
+/// Measures all cores with [`GROUPS`], and then FlareDB with [`GROUPS_ALONE`].
 pub(super) fn measure(
     systems: &[System],
     args: &CoreArgs,
@@ -26,12 +29,9 @@ pub(super) fn measure(
     let ticks = if args.quick { TICKS.0 } else { TICKS.1 };
     let rounds = if args.quick { rounds.min(QUICK_ROUNDS) } else { rounds };
     let systems: Vec<System> = systems.iter().copied().filter(|s| s.idle.is_some()).collect();
-    measure_one(&systems, args.groups, ticks, rounds, report)?;
-    if args.groups_alone > 0 {
-        let ticks = if args.quick { QUICK_TICKS_ALONE } else { ticks };
-        measure_one(&systems[..1], args.groups_alone, ticks, rounds, report)?;
-    }
-    Ok(())
+    measure_one(&systems, GROUPS, ticks, rounds, report)?;
+    let ticks = if args.quick { QUICK_TICKS_ALONE } else { ticks };
+    measure_one(&systems[..1], GROUPS_ALONE, ticks, rounds, report)
 }
 
 fn measure_one(

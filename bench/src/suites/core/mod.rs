@@ -12,6 +12,8 @@ use crate::heap::Part;
 use crate::report::{Better, Bound, Report, Unit, print_figures};
 use crate::rounds::schedule;
 
+/// The commands per proposal.
+const BATCHES: [usize; 3] = [1, 8, 64];
 /// Entries of the pass that counts allocations.
 const COUNTED_ENTRIES: usize = 16_384;
 /// The goal for allocations per entry: zero, to two decimals.
@@ -31,7 +33,7 @@ omnipaxos*: with batch_size set, which delays commands until a batch is full";
 const EXAMPLES: &str = "Examples:
   bench core --quick
   bench core --json core.json
-  bench core --batch 1,16 --rounds 15 --instructions
+  bench core --rounds 15 --instructions
 
 To include omnipaxos and raft-rs: cargo run --release -p bench --features peers -- core
 Method: bench/README.md";
@@ -43,21 +45,9 @@ pub(crate) struct CoreArgs {
     /// Use fewer entries, rounds and ticks: under 30 s, but noisier.
     #[arg(long)]
     quick: bool,
-    /// Batch sizes (commands per proposal), comma-separated.
-    #[arg(long, value_delimiter = ',', default_value = "1,8,64")]
-    batch: Vec<usize>,
-    /// Entries per round [default: 200000, or 40000 with --quick].
-    #[arg(long)]
-    entries: Option<usize>,
     /// Number of rounds; each measures every core once [default: 9, or 5 with --quick].
     #[arg(long)]
     rounds: Option<usize>,
-    /// Number of idle groups for every consensus core.
-    #[arg(long, default_value_t = 10_000)]
-    groups: usize,
-    /// Number of idle groups for an extra FlareDB-only measurement; 0 skips it.
-    #[arg(long, default_value_t = 100_000)]
-    groups_alone: usize,
     /// Also count instructions per entry; needs valgrind and takes a minute.
     #[arg(long)]
     instructions: bool,
@@ -83,10 +73,9 @@ pub(crate) struct BareArgs {
 pub(crate) fn run(args: &CoreArgs) -> Result<Report, BenchError> {
     let choose = |(quick, thorough)| if args.quick { quick } else { thorough };
     let rounds = args.rounds.unwrap_or(choose(ROUNDS));
-    let entries = args.entries.unwrap_or(choose(ENTRIES));
-    if rounds == 0 || entries == 0 || args.batch.contains(&0) || args.groups == 0 {
-        let zero = "--rounds, --entries, --batch and --groups must be positive";
-        return Err(BenchError::Usage(zero.to_owned()));
+    let entries = choose(ENTRIES);
+    if rounds == 0 {
+        return Err(BenchError::Usage("--rounds must be positive".to_owned()));
     }
     let systems = cores::systems();
     println!("one thread, no I/O; {rounds} alternating rounds");
@@ -94,14 +83,14 @@ pub(crate) fn run(args: &CoreArgs) -> Result<Report, BenchError> {
         println!("FlareDB only; build with --features peers to include omnipaxos and raft-rs");
     }
     let mut report = Report::default();
-    for &batch in &args.batch {
+    for batch in BATCHES {
         rates(&systems, batch, rounds, entries.next_multiple_of(batch), &mut report)?;
     }
-    for &batch in &args.batch {
+    for batch in BATCHES {
         allocations(&systems, batch, &mut report)?;
     }
     if args.instructions {
-        instructions::measure(&systems, &args.batch, &mut report)?;
+        instructions::measure(&systems, &BATCHES, &mut report)?;
     }
     idle::measure(&systems, args, rounds, &mut report)?;
     print_figures(report.figures(), LEGEND);

@@ -4,14 +4,17 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::report::{Counter, Figures};
+use super::report::Figures;
 use super::rows::{BULLMQ, Row};
-use super::{DeployedArgs, Groups, Order, System, Table, bullmq};
+use super::{CORES, DeployedArgs, Order, RTT, System, bullmq};
 use crate::error::BenchError;
 use crate::load::{self, Measured, Plan};
 use crate::meter;
-use crate::peers::{Cluster, Peer};
+use crate::network::Link;
+use crate::peers::{Cluster, FlaredbMode, Peer, Setup};
 
+const CLIENTS: usize = 48;
+const WARMUP: Duration = Duration::from_secs(1);
 /// How long FlareDB's leaders get to spread over the nodes.
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -26,7 +29,7 @@ impl<'a> Deployment<'a> {
     pub(super) fn start(
         args: &'a DeployedArgs,
         system: System,
-        Groups(groups): Groups,
+        groups: Option<usize>,
     ) -> Result<Self, BenchError> {
         let peer = match system {
             System::Flaredb | System::FlaredbLeases => Peer::Flaredb,
@@ -36,9 +39,14 @@ impl<'a> Deployment<'a> {
         };
         let groups = groups.map(|groups| format!("groups = {groups}")).unwrap_or_default();
         let leases = if system == System::FlaredbLeases { "read_leases = true" } else { "" };
-        let settings = format!("cores = {}\n{groups}\n{leases}", args.cores);
-        let setup = args.nodes.with_settings(peer, &settings);
-        let deployment = Self { args, system, cluster: Cluster::start(args.network.apply(setup))? };
+        let setup = Setup {
+            flaredb: FlaredbMode::Processes(format!("cores = {CORES}\n{groups}\n{leases}")),
+            link: Some(Link::new(RTT)),
+            has_standalone: true,
+            has_metrics: true,
+            ..args.server.setup(peer)
+        };
+        let deployment = Self { args, system, cluster: Cluster::start(setup)? };
         if system.is_flaredb() {
             deployment.cluster.wait_for_idle_disk();
             deployment.wait_for_balance()?;
@@ -69,16 +77,16 @@ impl<'a> Deployment<'a> {
 
     fn plan(&self, row: &Row) -> Plan {
         let Self { args, system, .. } = *self;
-        let replicas =
-            if system == System::Redis { usize::from(args.network.nodes / 2) } else { 0 };
+        // The primary and one replica are a majority.
+        let replicas = usize::from(system == System::Redis);
         let order_by_key = system.is_flaredb() && args.order == Order::Key;
-        let prepare = || Arc::new(row.prepare(args.clients.into(), replicas, order_by_key));
+        let prepare = || Arc::new(row.prepare(CLIENTS, replicas, order_by_key));
         Plan {
             prepared: system.speaks_resp().then(prepare),
             threads: args.threads,
-            warmup: Duration::from_secs(args.warmup),
+            warmup: WARMUP,
             measured: Duration::from_secs(args.seconds),
-            ..row.plan(args.clients.into())
+            ..row.plan(CLIENTS)
         }
     }
 
@@ -90,21 +98,7 @@ impl<'a> Deployment<'a> {
         if let Some(fill) = row.fill_plan() {
             load::fill(target, &fill)?;
         }
-        let names = self.args.counters.iter().filter(|_| self.system.is_flaredb());
-        let before: Vec<_> = names
-            .map(|name| Ok((name, self.cluster.metric(name)?)))
-            .collect::<Result<_, BenchError>>()?;
-        let mut figures = match row.table {
-            Table::Rates => self.measure_rate(row, &plan)?,
-            Table::Latency => {
-                let (latency, errors) = load::run_serial(target, &plan, self.args.samples)?;
-                Figures::new(&latency, errors)
-            }
-        };
-        for (name, before) in before {
-            figures.add_counter(Counter::between(name, &before, self.cluster.metric(name)?));
-        }
-        Ok(figures)
+        self.measure_rate(row, &plan)
     }
 
     fn measure_rate(&self, row: &Row, plan: &Plan) -> Result<Figures, BenchError> {
@@ -125,7 +119,7 @@ impl<'a> Deployment<'a> {
         let (operations, latency, errors) = result?;
         let (marks, seconds) = (marks.into_inner(), plan.measured.as_secs_f64());
         let cpus = [0, 1].map(|at| (marks[marks.len() - 1][at] - marks[0][at]) / seconds);
-        Ok(Figures::new(&latency, errors).with_rate(operations as f64 / seconds, cpus))
+        Ok(Figures::new(operations as f64 / seconds, cpus, &latency, errors))
     }
 }
 

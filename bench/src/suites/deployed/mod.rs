@@ -1,12 +1,12 @@
-//! `bench deployed`: rates and round trips with a delay between nodes, several cores per node, and
-//! clients on every node.
+//! `bench deployed`: rates with a delay between nodes, several cores per node, and clients on every
+//! node.
 
 mod bullmq;
 mod cluster;
 mod report;
 mod rows;
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum, value_parser};
@@ -15,20 +15,24 @@ use serde_json::json;
 
 use self::cluster::Deployment;
 use self::report::Entry;
-pub(super) use self::rows::serial_plan;
 use self::rows::{BULLMQ, ROWS, Row};
 use crate::error::BenchError;
-use crate::load::SLOTS;
 use crate::network::Network;
-use crate::peers::{NetworkArgs, NodesArgs};
+use crate::peers::ServerArgs;
 use crate::report::Report;
 
+/// The round-trip time between nodes.
+const RTT: Duration = Duration::from_millis(10);
+/// The cores of each FlareDB node.
+const CORES: usize = 4;
+/// FlareDB's group counts: the server's default, and one.
+const GROUPS: [Option<usize>; 2] = [None, Some(1)];
+
 const EXAMPLES: &str = "Examples:
-  bench deployed --table rates --bullmq --dir /var/lib/flaredb
-  bench deployed --table latency --rtt 20 --groups default
-  bench deployed --row mset-own,incr-p16 --order key --counters commands,proposals
-  bench deployed --target flaredb,flaredb-leases,redis --table rates --row get,mix-95
-  bench deployed --target chainfire,etcd --nodes 5 --rtt 0.5";
+  bench deployed --bullmq --dir /var/lib/flaredb
+  bench deployed --row mset-own,incr-p16 --order key
+  bench deployed --target flaredb,flaredb-leases,redis --row get,mix-95
+  bench deployed --target chainfire,etcd";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
@@ -63,32 +67,11 @@ impl System {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum Table {
-    /// Many closed-loop clients.
-    Rates,
-    /// One client, on each node in turn.
-    Latency,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
 enum Order {
     /// Use the server's setting.
     Default,
     /// Send `FLARE.ORDER KEY` first.
     Key,
-}
-
-/// A group count, or `None` for the server's default.
-#[derive(Clone, Copy, Debug)]
-struct Groups(Option<usize>);
-
-fn parse_groups(text: &str) -> Result<Groups, String> {
-    match text.parse() {
-        Ok(count @ 1..=SLOTS) => Ok(Groups(Some(count))),
-        _ if text == "default" => Ok(Groups(None)),
-        _ => Err(format!("expected `default` or a number from 1 to {SLOTS}")),
-    }
 }
 
 /// Arguments of `bench deployed`.
@@ -98,47 +81,24 @@ pub(crate) struct DeployedArgs {
     /// Systems to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "flaredb")]
     target: Vec<System>,
-    /// Tables to measure, comma-separated.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "rates,latency")]
-    table: Vec<Table>,
     /// Rows to measure, comma-separated [default: all but bullmq].
     #[arg(long, value_delimiter = ',')]
-    #[arg(value_parser = PossibleValuesParser::new(BTreeSet::from(ROWS.map(|row| row.name))))]
+    #[arg(value_parser = PossibleValuesParser::new(ROWS.map(|row| row.name)))]
     row: Vec<String>,
     /// Add the row bullmq, which needs Node.js with bullmq and ioredis in NODE_PATH.
     #[arg(long)]
     bullmq: bool,
-    #[command(flatten)]
-    network: NetworkArgs,
-    /// Cores per FlareDB node.
-    #[arg(long, default_value_t = 4, value_parser = value_parser!(u16).range(1..))]
-    cores: u16,
-    /// FlareDB's group counts, comma-separated; `default` is the server's default.
-    #[arg(long, value_delimiter = ',', default_value = "default,1", value_parser = parse_groups)]
-    groups: Vec<Groups>,
     /// Order of the commands in a FlareDB client's pipeline.
     #[arg(long, value_enum, default_value = "default")]
     order: Order,
-    /// FlareDB metrics whose increase per row, node and core is printed, comma-separated.
-    #[arg(long, value_delimiter = ',')]
-    counters: Vec<String>,
-    /// Number of clients in the rates table.
-    #[arg(long, default_value_t = 48, value_parser = value_parser!(u16).range(1..))]
-    clients: u16,
-    /// Duration of each row of the rates table, in seconds.
+    /// Duration of each row, in seconds.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Warm-up before each row of the rates table, in seconds.
-    #[arg(long, default_value_t = 1)]
-    warmup: u64,
-    /// Requests per node in each row of the latency table.
-    #[arg(long, default_value_t = 20, value_parser = value_parser!(u16).range(1..))]
-    samples: u16,
     /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
     #[command(flatten)]
-    nodes: NodesArgs,
+    server: ServerArgs,
 }
 
 impl DeployedArgs {
@@ -149,7 +109,7 @@ impl DeployedArgs {
             _ => (self.row.is_empty(), system.speaks_resp() || row.etcd_workload().is_some()),
         };
         let is_named = self.row.iter().any(|name| name == row.name);
-        self.table.contains(&row.table) && is_supported && (is_implied || is_named)
+        is_supported && (is_implied || is_named)
     }
 }
 
@@ -157,15 +117,14 @@ pub(crate) fn run(args: &DeployedArgs) -> Result<Report, BenchError> {
     let rows = |system| ROWS.iter().filter(move |row| args.selects(system, row));
     if let Some(system) = args.target.iter().find(|system| rows(**system).next().is_none()) {
         let name = system.name();
-        return Err(BenchError::Usage(format!("--table and --row select no row for {name}")));
+        return Err(BenchError::Usage(format!("--row selects no row for {name}")));
     }
-    let NetworkArgs { nodes, rtt, .. } = args.network;
-    let [rtt, idle] = [rtt, Network::measure_rtt(rtt)?].map(|t| t.as_secs_f64() * 1e3);
-    println!("cluster  {nodes} nodes, {} cores per FlareDB node", args.cores);
+    let [rtt, idle] = [RTT, Network::measure_rtt(RTT)?].map(|t| t.as_secs_f64() * 1e3);
+    println!("cluster  three nodes, {CORES} cores per FlareDB node");
     println!("RTT      {rtt:.2} ms; measured without load: {idle:.2} ms");
     let (mut report, mut entries) = (Report::default(), Vec::new());
     for &system in &args.target {
-        let counts = if system.is_flaredb() { &args.groups[..] } else { &[Groups(None)] };
+        let counts = if system.is_flaredb() { &GROUPS[..] } else { &[None] };
         for &groups in counts {
             let deployment = Deployment::start(args, system, groups)?;
             let groups = deployment.groups()?;

@@ -3,27 +3,11 @@
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use super::System;
 use super::rows::Row;
-use super::{System, Table};
 use crate::error::BenchError;
 use crate::load::Errors;
 use crate::report::{Cells, Report, print_table};
-
-/// The increase of a metric during a row, by node and core.
-#[derive(Debug, Serialize)]
-pub(super) struct Counter {
-    name: String,
-    increase: Vec<Vec<u64>>,
-}
-
-impl Counter {
-    pub(super) fn between(name: &str, before: &[Vec<u64>], mut after: Vec<Vec<u64>>) -> Self {
-        for (after, before) in after.iter_mut().flatten().zip(before.iter().flatten()) {
-            *after = after.saturating_sub(*before);
-        }
-        Self { name: name.to_owned(), increase: after }
-    }
-}
 
 /// The result of one row on one cluster.
 #[derive(Debug, Default, Serialize)]
@@ -38,29 +22,28 @@ pub(super) struct Figures {
     p50_ms: Option<f64>,
     p99_ms: Option<f64>,
     errors: Errors,
-    counters: Vec<Counter>,
 }
 
 impl Figures {
-    pub(super) fn new(nanos: &Histogram<u64>, errors: Errors) -> Self {
+    pub(super) fn new(
+        rate: f64,
+        [servers, bench]: [f64; 2],
+        nanos: &Histogram<u64>,
+        errors: Errors,
+    ) -> Self {
         let [p50, p99] = [0.5, 0.99].map(|quantile| nanos.value_at_quantile(quantile) as f64);
         let [mean_ms, p50_ms, p99_ms] =
             [nanos.mean(), p50, p99].map(|value| (!nanos.is_empty()).then_some(value / 1e6));
-        Self { mean_ms, p50_ms, p99_ms, errors, ..Self::default() }
-    }
-
-    pub(super) fn with_rate(self, rate: f64, [servers, bench]: [f64; 2]) -> Self {
         Self {
             per_second: Some(rate),
             per_cpu_second: (servers > 0.0).then(|| rate / servers),
             server_cpus: Some(servers),
             bench_cpus: Some(bench),
-            ..self
+            mean_ms,
+            p50_ms,
+            p99_ms,
+            errors,
         }
-    }
-
-    pub(super) fn add_counter(&mut self, counter: Counter) {
-        self.counters.push(counter);
     }
 }
 
@@ -68,7 +51,6 @@ impl Figures {
 pub(super) struct Entry {
     system: System,
     groups: Option<u64>,
-    table: Table,
     row: &'static str,
     #[serde(flatten)]
     figures: Figures,
@@ -85,7 +67,7 @@ impl Entry {
             errors: Errors { count: 1, first: Some(error.to_string()) },
             ..Figures::default()
         });
-        Self { system, groups, table: row.table, row: row.name, figures }
+        Self { system, groups, row: row.name, figures }
     }
 
     fn system_name(&self) -> String {
@@ -93,13 +75,10 @@ impl Entry {
         format!("{}{}", self.system.name(), groups.unwrap_or_default())
     }
 
-    /// Prints a progress line and the counters, and reports a row with errors as invalid.
+    /// Prints a progress line, and reports a row with errors as invalid.
     pub(super) fn log(&self, report: &mut Report) {
-        let what = format!("{:?} of {}, {}", self.table, self.system_name(), self.row);
+        let what = format!("{}, {}", self.system_name(), self.row);
         println!("{what}: {} errors", self.figures.errors.count);
-        for Counter { name, increase } in &self.figures.counters {
-            println!("  {name} by node and core: {increase:?}");
-        }
         if let Some(error) = &self.figures.errors.first {
             report.add_invalid(format!("{what}: {error}"));
         }
@@ -107,11 +86,10 @@ impl Entry {
 
     fn cells(&self, entries: &[Self], rtt_ms: f64) -> Cells {
         let Figures { per_second, per_cpu_second, mean_ms, p50_ms, p99_ms, .. } = self.figures;
-        let trips = |ms: Option<f64>| ms.filter(|_| rtt_ms > 0.0).map(|ms| ms / rtt_ms);
+        let trips = |ms: Option<f64>| ms.map(|ms| ms / rtt_ms);
         let ratio = |system: System, groups: Option<u64>, figure: fn(&Figures) -> Option<f64>| {
-            let wanted = (system, groups, self.table, self.row);
-            let other =
-                entries.iter().find(|it| (it.system, it.groups, it.table, it.row) == wanted)?;
+            let wanted = (system, groups, self.row);
+            let other = entries.iter().find(|it| (it.system, it.groups, it.row) == wanted)?;
             Some(figure(&self.figures)? / figure(&other.figures)?)
         };
         let to_one_group = ratio(self.system, Some(1), |it| it.per_second);
@@ -134,10 +112,6 @@ impl Entry {
     }
 }
 
-/// Prints the table of rates and the table of latencies.
 pub(super) fn print(entries: &[Entry], rtt_ms: f64) {
-    for table in [Table::Rates, Table::Latency] {
-        let rows = entries.iter().filter(|entry| entry.table == table);
-        print_table(rows.map(|entry| entry.cells(entries, rtt_ms)), "");
-    }
+    print_table(entries.iter().map(|entry| entry.cells(entries, rtt_ms)), "");
 }

@@ -1,6 +1,5 @@
-//! The rows of both tables, and their commands.
+//! The rows and their commands.
 
-use super::Table::{self, Latency, Rates};
 use crate::load::{
     Access, Keys, OnError, Plan, Prepared, Shape, Workload, command, key, sample_keys,
 };
@@ -11,15 +10,13 @@ const MIX_PIPELINES: usize = 100_000;
 const MIX_KEYS: u64 = 10_000;
 const MIX_VALUE_BYTES: usize = 128;
 const INCREMENT: &str = "local n = 0 for _, k in ipairs(KEYS) do n = n + redis.call('INCR', k) end";
-const DERIVE: &str = "for i = 1, 2 do redis.call('INCR', KEYS[i] .. ':' .. n) end";
 
 /// One workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
-    pub(super) table: Table,
     pub(super) name: &'static str,
-    /// Commands, separated by `;`. `$key` is one of 100,000 keys, `$hot` one of 1,000, and `$own`
-    /// a key that no other client uses. `$script` and `$derive` are scripts.
+    /// The command. `$key` is one of 100,000 keys, `$hot` one of 1,000, and `$own`
+    /// a key that no other client uses. `$script` increments its keys.
     template: &'static str,
     /// How often a pipeline repeats the template.
     pub(super) depth: usize,
@@ -52,48 +49,30 @@ impl Mix {
     }
 }
 
-const fn row(table: Table, name: &'static str, depth: usize, template: &'static str) -> Row {
-    Row { table, name, template, depth, mix: None }
+const fn row(name: &'static str, depth: usize, template: &'static str) -> Row {
+    Row { name, template, depth, mix: None }
 }
 
 const fn mix(name: &'static str, read_percent: usize, access: Access) -> Row {
-    Row { mix: Some(Mix { read_percent, access }), ..row(Rates, name, 1, "") }
+    Row { mix: Some(Mix { read_percent, access }), ..row(name, 1, "") }
 }
 
 pub(super) const BULLMQ: &str = "bullmq";
 
-pub(super) const ROWS: [Row; 23] = [
-    row(Rates, "set", 1, "SET $key 1"),
-    row(Rates, "get", 1, "GET $key"),
-    row(Rates, "set-p16", 16, "SET $key 1"),
-    row(Rates, "exists-p16", 16, "EXISTS $key"),
-    row(Rates, "incr-p16", 16, "INCR $hot"),
-    row(Rates, "mset-hot", 1, "MSET a 1 b 2"),
-    row(Rates, "script-hot", 1, "EVAL $script 2 a b"),
-    row(Rates, "mset-own", 1, "MSET $own 1 $own 2"),
-    row(Rates, BULLMQ, 1, ""),
+pub(super) const ROWS: [Row; 12] = [
+    row("set", 1, "SET $key 1"),
+    row("get", 1, "GET $key"),
+    row("set-p16", 16, "SET $key 1"),
+    row("exists-p16", 16, "EXISTS $key"),
+    row("incr-p16", 16, "INCR $hot"),
+    row("mset-hot", 1, "MSET a 1 b 2"),
+    row("script-hot", 1, "EVAL $script 2 a b"),
+    row("mset-own", 1, "MSET $own 1 $own 2"),
+    row(BULLMQ, 1, ""),
     mix("mix-50", 50, Access::Zipf),
     mix("mix-95", 95, Access::Zipf),
     mix("mix-95-uniform", 95, Access::Uniform),
-    row(Latency, "get", 1, "GET $key"),
-    row(Latency, "set", 1, "SET $key 1"),
-    row(Latency, "script-1", 1, "EVAL $script 1 $key"),
-    row(Latency, "mget-8", 1, "MGET $key $key $key $key $key $key $key $key"),
-    row(Latency, "get-p8", 8, "GET $key"),
-    row(Latency, "mset-8", 1, "MSET $key 1 $key 1 $key 1 $key 1 $key 1 $key 1 $key 1 $key 1"),
-    row(Latency, "set-p8", 8, "SET $key 1"),
-    row(Latency, "multi-4", 1, "MULTI;INCR $key;INCR $key;INCR $key;INCR $key;EXEC"),
-    row(Latency, "incr-p8", 8, "INCR $key"),
-    row(Latency, "script-4", 1, "EVAL $script 4 $key $key $key $key"),
-    row(Latency, "script-derived", 1, "EVAL $derive 4 $key $key $key $key"),
 ];
-
-/// Returns the plan of the row with this name, for clients that send one request at a time.
-pub(crate) fn serial_plan(name: &str, clients: usize, speaks_resp: bool) -> Option<Plan> {
-    let row = ROWS.iter().find(|row| row.name == name)?;
-    let prepared = speaks_resp.then(|| row.prepare(clients, 0, false).into());
-    Some(Plan { prepared, ..row.plan(clients) })
-}
 
 impl Row {
     /// Returns a plan without Redis commands and without a duration.
@@ -128,12 +107,11 @@ impl Row {
             "$hot" => format!("hot:{}", random.next().unwrap_or(0) % 1000),
             "$own" => format!("own:{}:{}", unique.next().unwrap_or(0), random.next().unwrap_or(0)),
             "$script" => format!("{INCREMENT} return n"),
-            "$derive" => format!("{INCREMENT} {DERIVE} return n"),
             word => word.to_owned(),
         };
-        let reads = ["GET", "MGET", "EXISTS"].iter().any(|name| self.template.starts_with(name));
+        let reads = ["GET", "EXISTS"].iter().any(|name| self.template.starts_with(name));
         let wait = (replicas > 0 && !reads).then(|| format!("WAIT {replicas} 0"));
-        let mut lines = Vec::from_iter(self.template.split(';')).repeat(self.depth);
+        let mut lines = vec![self.template; self.depth];
         lines.extend(wait.as_deref());
         let mut pipelines = vec![(Vec::new(), lines.len()); PIPELINES.max(clients)];
         for (pipeline, _) in &mut pipelines {
@@ -166,7 +144,9 @@ mod tests {
 
     #[test]
     fn only_pipelines_that_write_wait_for_replicas() {
-        for (name, replicas, replies) in [("multi-4", 0, 6), ("set-p8", 1, 9), ("get-p8", 1, 8)] {
+        for (name, replicas, replies) in
+            [("set-p16", 0, 16), ("set-p16", 1, 17), ("exists-p16", 1, 16)]
+        {
             let row = ROWS.iter().find(|row| row.name == name).unwrap();
             let prepared = row.prepare(1, replicas, false);
             let (bytes, expected) = &prepared.pipelines[0];

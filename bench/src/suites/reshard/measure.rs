@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::{MOVING, ReshardArgs, STAYING};
+use super::{MOVING, PROBE_RATE, ReshardArgs, STAYING, VALUE_BYTES};
 use crate::error::BenchError;
 use crate::load::{bulk_slot, bulk_write};
 use crate::probe::{Latency, PROBE_KEYS, Probe};
@@ -79,7 +79,7 @@ pub(super) struct RangeLatency {
     /// Attempts from the start of the move that failed other than by a redirect, and were retried.
     failures: u64,
     /// Seconds from the start of the move, and the longest write scheduled then, in milliseconds.
-    pub(super) timeline: Vec<(f64, f64)>,
+    timeline: Vec<(f64, f64)>,
 }
 
 /// The results of one split.
@@ -100,11 +100,11 @@ pub(super) struct Split {
 /// Loads the system, moves half of its slots under a steady write load, and prints the results.
 pub(super) fn measure(system: &mut impl System, args: &ReshardArgs) -> Result<Split, BenchError> {
     println!("\n{}", system.description());
-    let (nodes, keys) = (system.nodes(), args.bytes.div_ceil(args.value_bytes));
-    let load_time = fill(nodes[0], keys, args.value_bytes)?;
+    let (nodes, keys) = (system.nodes(), args.bytes.div_ceil(VALUE_BYTES));
+    let load_time = fill(nodes[0], keys, VALUE_BYTES)?;
     system.prepare()?;
-    let moving = Probe::start_on_slots(&nodes, &[MOVING], args.rate, args.nodes.dir())?;
-    let staying = Probe::start_on_slots(&nodes, &[STAYING], args.rate, args.nodes.dir())?;
+    let moving = Probe::start_on_slots(&nodes, &[MOVING], PROBE_RATE, args.server.dir())?;
+    let staying = Probe::start_on_slots(&nodes, &[STAYING], PROBE_RATE, args.server.dir())?;
     let phase = Duration::from_secs(args.seconds);
     thread::sleep(2 * phase);
 
@@ -135,7 +135,7 @@ pub(super) fn measure(system: &mut impl System, args: &ReshardArgs) -> Result<Sp
             timeline: timeline.map(|(at, millis)| (at - phase.as_secs_f64(), millis)).collect(),
         })
     };
-    let mib = |keys: u64| (keys * args.value_bytes) as f64 / MIB;
+    let mib = |keys: u64| (keys * VALUE_BYTES) as f64 / MIB;
     let copy_seconds = (moved - started).as_secs_f64();
     let split = Split {
         system: system.description(),

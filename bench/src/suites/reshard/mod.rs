@@ -5,7 +5,6 @@ mod measure;
 mod report;
 mod valkey;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,8 +12,7 @@ use clap::Args;
 use super::transfers::{self, Scenario, Transfer, TransferArgs};
 use crate::error::BenchError;
 use crate::load::SLOTS;
-use crate::peers::{Cluster, NodesArgs, Peer, Setup};
-use crate::process::on_path;
+use crate::peers::{Cluster, Peer, ServerArgs};
 use crate::report::Report;
 use crate::rounds::schedule;
 
@@ -24,12 +22,16 @@ use valkey::Valkey;
 
 const EXAMPLES: &str = "Examples:
   bench reshard --dir /var/lib/flaredb
-  bench reshard --bytes 64MiB --seconds 3 --valkey /opt/valkey/bin/valkey-server
-  bench reshard --transfers --mib 1024 --rtt 1,10,50";
+  bench reshard --bytes 64MiB --seconds 3
+  bench reshard --transfers --mib 1024 --rtt 1ms,10ms,50ms";
 
 /// The slots that stay and those that move, both ends included.
 const STAYING: (usize, usize) = (0, SLOTS / 2 - 1);
 const MOVING: (usize, usize) = (SLOTS / 2, SLOTS - 1);
+/// The size of each value that is loaded before the split.
+const VALUE_BYTES: u64 = 1024;
+/// The rate of 128-byte SETs to each half of the slots, per second.
+const PROBE_RATE: u64 = 1000;
 
 /// Arguments of `bench reshard`.
 #[derive(Debug, Args)]
@@ -41,13 +43,6 @@ pub(crate) struct ReshardArgs {
     /// Data to load into the two groups of --transfers, in MiB [default: the value of --bytes].
     #[arg(long, requires = "transfers", conflicts_with = "bytes")]
     mib: Option<u64>,
-    /// Value size of that data (20000 by default with --transfers).
-    #[arg(long, default_value = "1KiB", value_parser = size)]
-    #[arg(default_value_if("transfers", "true", transfers::VALUE_BYTES))]
-    value_bytes: u64,
-    /// Rate of 128-byte SETs to each half of the slots, per second.
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
-    rate: u64,
     /// Duration of the warm-up and of the phases before and after the split, in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
@@ -57,13 +52,7 @@ pub(crate) struct ReshardArgs {
     #[command(flatten)]
     transfer: TransferArgs,
     #[command(flatten)]
-    nodes: NodesArgs,
-    /// Path of valkey-server, version 9 or later [default: on PATH, or else skipped].
-    #[arg(long, conflicts_with = "transfers")]
-    valkey: Option<PathBuf>,
-    /// Asynchronous replicas of each Valkey primary.
-    #[arg(long, default_value_t = 2)]
-    valkey_replicas: usize,
+    server: ServerArgs,
 }
 
 /// Parses a positive size such as `4096` or `64MiB`.
@@ -79,35 +68,22 @@ pub(crate) fn run(args: &ReshardArgs) -> Result<Report, BenchError> {
         let scenario = Scenario {
             transfers: &[Transfer::Split],
             has_disk_repair: false,
-            nodes: &args.nodes,
+            server: &args.server,
             bytes: args.mib.map_or(args.bytes, |mib| mib << 20),
-            value_bytes: args.value_bytes,
             rounds: args.rounds,
-            probe_rate: args.rate,
+            probe_rate: PROBE_RATE,
             baseline: Duration::from_secs(args.seconds),
         };
         return transfers::run(&args.transfer, &scenario);
     }
-    let link = args.transfer.single_link(args.rate)?;
-    let valkey = match link {
-        Some(_) => Err("--rtt and --bandwidth do not apply to a Valkey cluster".to_owned()),
-        None => valkey::check(args.valkey.clone().or_else(|| on_path("valkey-server"))),
-    };
-    let valkey = match valkey {
-        Ok(program) => Some(program),
-        Err(reason) if args.valkey.is_some() => return Err(BenchError::Usage(reason)),
-        Err(reason) => {
-            println!("Valkey is skipped: {reason}");
-            None
-        }
-    };
+    let valkey = valkey::find().inspect_err(|reason| println!("Valkey is skipped: {reason}")).ok();
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for (_, &peer) in schedule(&[Peer::Flaredb, Peer::ValkeyCluster], args.rounds as usize) {
-        let setup = Setup { link, ..args.nodes.setup(peer, 1) };
+        let setup = args.server.processes(peer, 1);
         if peer == Peer::Flaredb {
             ours.push(measure(&mut Flaredb::new(Cluster::start(setup)?)?, args)?);
         } else if let Some(program) = &valkey {
-            theirs.push(measure(&mut Valkey::start(program, setup, args.valkey_replicas)?, args)?);
+            theirs.push(measure(&mut Valkey::start(program, setup)?, args)?);
         }
     }
     Ok(report::build(&ours, &theirs))
@@ -116,16 +92,6 @@ pub(crate) fn run(args: &ReshardArgs) -> Result<Report, BenchError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::parse_args;
-
-    #[test]
-    fn transfers_have_their_own_default_value_size() {
-        let lines = ["", "--transfers", "--transfers --value-bytes 7"];
-        assert_eq!(
-            lines.map(|line| parse_args::<ReshardArgs>(line).value_bytes),
-            [1024, 20_000, 7]
-        );
-    }
 
     #[test]
     fn sizes_take_binary_units() {

@@ -1,9 +1,9 @@
-//! Figures, goals and timelines of `bench reshard`.
+//! Figures and goals of `bench reshard`.
 
 use serde_json::json;
 
 use super::measure::{RangeLatency, Split};
-use crate::report::{Axis, Better, Bound, CONTROL, Chart, Line, MILLIS, OURS, Report, Role, Who};
+use crate::report::{Better, Bound, CONTROL, MILLIS, OURS, Report, Role, Who};
 
 const VALKEY: Who<'static> = (Role::Peer, "Valkey");
 
@@ -43,26 +43,5 @@ pub(super) fn build(flaredb: &[Split], valkey: &[Split]) -> Report {
     report.judge(SWITCH, Bound::Value(20.0));
     report.judge(OTHER_P99, Bound::Ratio(2.0, BEFORE));
     report.judge(COPY, Bound::Ratio(0.5, BULK));
-    report.add_chart(chart([flaredb, valkey], "moving range", |split| &split.moving));
-    report.add_chart(chart([flaredb, valkey], "other range", |split| &split.staying));
     report.with_details(json!({ "flaredb": flaredb, "valkey": valkey }))
-}
-
-/// Returns the first round's timelines of FlareDB and Valkey.
-fn chart(splits: [&[Split]; 2], name: &str, range: fn(&Split) -> &RangeLatency) -> Chart {
-    let (mut lines, mut events) = (Vec::new(), vec![(0.0, "start")]);
-    for (splits, (role, who)) in splits.into_iter().zip([OURS, VALKEY]) {
-        let Some(split) = splits.first() else { continue };
-        lines.push(Line { name: who.to_owned(), role, points: range(split).timeline.clone() });
-        events.push((split.copy_seconds, who));
-    }
-    Chart {
-        title: format!(
-            "Maximum write latency on the {name}; named marks show each system's switch"
-        ),
-        x: Axis::linear("seconds from the start of the copy"),
-        y: Axis::log("milliseconds"),
-        lines,
-        events,
-    }
 }

@@ -9,9 +9,12 @@ use super::measure::{REPLY_TIMEOUT, Stage, System};
 use crate::error::BenchError;
 use crate::load::{Connection, Reply};
 use crate::peers::{Cluster, Setup};
+use crate::process::on_path;
 
 /// The first version with `CLUSTER MIGRATESLOTS`.
 const MAJOR_VERSION_MIN: u32 = 9;
+/// The asynchronous replicas of each primary.
+const REPLICAS: usize = 2;
 /// Positions of the primaries in the list of nodes. Their replicas follow, alternating.
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
@@ -22,11 +25,12 @@ pub(super) struct Program {
     version: String,
 }
 
-/// Returns the program at `path`, or why it cannot be used.
-pub(super) fn check(path: Option<PathBuf>) -> Result<Program, String> {
+/// Returns the program on PATH, or why it cannot be used.
+pub(super) fn find() -> Result<Program, String> {
     let install = "install Valkey 9 with `micromamba create -p DIR -c conda-forge valkey-server` \
-                   and pass --valkey DIR/bin/valkey-server";
-    let path = path.ok_or(format!("valkey-server is not on PATH; {install}"))?;
+                   and add DIR/bin to PATH";
+    let path =
+        on_path("valkey-server").ok_or(format!("valkey-server is not on PATH; {install}"))?;
     let output = Command::new(&path).arg("--version").output();
     let output = output.map_err(|error| format!("cannot run {}: {error}", path.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -51,13 +55,9 @@ pub(super) struct Valkey {
 }
 
 impl Valkey {
-    /// Starts two primaries with `replicas` replicas each. The first owns all slots.
-    pub(super) fn start(
-        program: &Program,
-        setup: Setup,
-        replicas: usize,
-    ) -> Result<Self, BenchError> {
-        let nodes = 2 * (1 + replicas);
+    /// Starts two primaries with their replicas. The first owns all slots.
+    pub(super) fn start(program: &Program, setup: Setup) -> Result<Self, BenchError> {
+        let nodes = 2 * (1 + REPLICAS);
         let cluster =
             Cluster::start(Setup { program: Some(program.path.clone()), nodes, ..setup })?;
         let source = Connection::open(cluster.client(SOURCE), REPLY_TIMEOUT)?;

@@ -27,6 +27,8 @@ const BYTES_MAX: f64 = 2048.0;
 const TICKS_PER_SECOND: f64 = 100.0;
 /// The ticks in a core-only measurement.
 const PEER_TICKS: usize = 200;
+/// The most groups with which a consensus core is measured alone.
+const CORE_GROUPS_MAX: u64 = 10_000;
 
 /// The cost of one idle cluster.
 #[derive(Clone, Debug, Serialize)]
@@ -73,7 +75,7 @@ pub(crate) fn run(args: &IdleArgs) -> Result<Report, BenchError> {
         clusters.push(cluster);
         for system in cores::systems() {
             let (Some(create), (role, name)) = (system.idle, system.who()) else { continue };
-            let core = tick(name, create, groups, args.peer_groups_max)?;
+            let core = tick(name, create, groups)?;
             add((role, &format!("{name}, by hand")), core.cores_per_node, core.bytes_per_replica);
             ticked.push(core);
         }
@@ -136,14 +138,9 @@ fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchErro
     })
 }
 
-/// Measures the tick time and memory of a consensus core, extrapolating above `groups_max`.
-fn tick(
-    core: &'static str,
-    create: CreateIdle,
-    groups: u64,
-    groups_max: u64,
-) -> Result<CoreOnly, BenchError> {
-    let measured = groups.min(groups_max).max(1);
+/// Measures the tick time and memory of a consensus core, extrapolating above [`CORE_GROUPS_MAX`].
+fn tick(core: &'static str, create: CreateIdle, groups: u64) -> Result<CoreOnly, BenchError> {
+    let measured = groups.min(CORE_GROUPS_MAX).max(1);
     let (mut idle, bytes_per_replica) = cores::create_idle(create, measured as usize)?;
     let per_tick = cores::time_ticks(idle.as_mut(), PEER_TICKS)?;
     idle.check()?;

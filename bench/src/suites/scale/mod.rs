@@ -33,9 +33,6 @@ pub(crate) struct IdleArgs {
     /// Duration of the measurement once all groups have quiesced, in seconds; at least 6 are used.
     #[arg(long, default_value_t = 10)]
     pub(crate) seconds: u64,
-    /// Maximum groups for the core-only comparison; larger counts are extrapolated.
-    #[arg(long, default_value_t = 10_000)]
-    pub(crate) peer_groups_max: u64,
     /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,

@@ -58,16 +58,15 @@ pub(super) enum Program {
     Store { on_disk: bool, has_secret: bool },
     /// The engine, with on-disk state machines that cost nothing, behind a relay with this link.
     Synthetic(Link),
-    /// The program in `bench/dragonboat`, with this many workers and this heartbeat interval.
-    Dragonboat { path: PathBuf, workers: u64, tick_millis: u64, on_disk: bool },
+    /// The program in `bench/dragonboat`, with this many workers.
+    Dragonboat { path: PathBuf, workers: u64, on_disk: bool },
 }
 
 impl Program {
     fn command(&self) -> Result<Command, BenchError> {
-        if let Self::Dragonboat { path, workers, tick_millis, on_disk } = self {
+        if let Self::Dragonboat { path, workers, on_disk } = self {
             let mut command = Command::new(path);
             command.arg("--workers").arg(workers.to_string());
-            command.arg("--tick-millis").arg(tick_millis.to_string());
             command.args(on_disk.then_some("--on-disk"));
             return Ok(command);
         }

@@ -8,7 +8,7 @@ use super::{LARGE_GROUPS, POLL, Scenario, Transfer, TransferArgs};
 use crate::error::{BenchError, Context};
 use crate::load::call;
 use crate::network::{Addresses, Link};
-use crate::peers::{Cluster, Peer, Setup};
+use crate::peers::{Cluster, FlaredbMode, Peer, Setup};
 use crate::wait::{in_parallel, poll};
 
 /// The nodes that hold all replicas between transfers. A node's ID is its index plus 1.
@@ -50,7 +50,8 @@ impl Flaredb {
         let mut cluster = Cluster::start(Setup {
             link: Some(Link::default()),
             spare_nodes: usize::from(has_spare),
-            ..scenario.nodes.with_settings(Peer::Flaredb, &settings)
+            flaredb: FlaredbMode::Processes(settings),
+            ..scenario.server.setup(Peer::Flaredb)
         })?;
         let mut running = Vec::from_iter(0..NODES);
         if has_spare {
@@ -66,7 +67,7 @@ impl Flaredb {
         let slots: Option<Vec<(usize, usize)>> =
             LARGE_GROUPS.iter().map(|id| known.get(id).map(|group| group.slots)).collect();
         let slots = slots.ok_or_else(|| BenchError::Reply("INFO lacks group 1 or 2".to_owned()))?;
-        let dataset = Dataset::new(&slots, scenario.bytes, scenario.value_bytes);
+        let dataset = Dataset::new(&slots, scenario.bytes, super::VALUE_BYTES);
         let (first, last) = slots[0];
         let split_slots = ((first + last).div_ceil(2), last);
         let (split_keys, timeout) = (dataset.keys_in(split_slots), args.timeout());

@@ -19,14 +19,14 @@ use super::scale::repair_on_disk;
 use crate::error::BenchError;
 use crate::load::SLOTS;
 use crate::network::Link;
-use crate::peers::{NodesArgs, Peer};
+use crate::peers::{Peer, ServerArgs};
 use crate::report::Report;
 use crate::rounds::schedule;
 
 pub(crate) use args::TransferArgs;
 
-/// The default value size with `--transfers`, in bytes.
-pub(crate) const VALUE_BYTES: &str = "20000";
+/// The size of each value.
+const VALUE_BYTES: u64 = 20_000;
 /// The groups that hold the data. Any others receive the foreground load.
 const LARGE_GROUPS: [u64; 2] = [1, 2];
 /// How often a server is asked for its progress.
@@ -58,10 +58,9 @@ pub(crate) struct Scenario<'a> {
     pub(super) transfers: &'a [Transfer],
     /// Whether library nodes with on-disk groups are repaired too.
     pub(super) has_disk_repair: bool,
-    pub(super) nodes: &'a NodesArgs,
+    pub(super) server: &'a ServerArgs,
     /// The total size of the values.
     pub(super) bytes: u64,
-    pub(super) value_bytes: u64,
     pub(super) rounds: u64,
     /// The probe's writes per second.
     pub(super) probe_rate: u64,
@@ -70,25 +69,18 @@ pub(crate) struct Scenario<'a> {
 }
 
 pub(crate) fn run(args: &TransferArgs, scenario: &Scenario<'_>) -> Result<Report, BenchError> {
-    let Scenario { bytes, value_bytes, probe_rate, baseline, .. } = *scenario;
-    if [bytes, value_bytes, probe_rate, baseline.as_secs()].contains(&0) {
-        let text = "with --transfers, --mib, --bytes, --rate and --seconds must be at least 1";
+    let Scenario { bytes, baseline, .. } = *scenario;
+    if bytes == 0 || baseline.is_zero() {
+        let text = "with --transfers, --mib and --seconds must be at least 1";
         return Err(BenchError::Usage(text.to_owned()));
     }
-    if scenario.has_disk_repair && args.is_loaded() {
-        let text = "the row on-disk-repair has no clients; measure it without --loaded";
-        return Err(BenchError::Usage(text.to_owned()));
-    }
-    let mut redis = Redis::start(scenario.nodes.dir(), args.timeout())?;
-    let mut flaredb =
-        if scenario.transfers.is_empty() { None } else { Some(Flaredb::start(args, scenario)?) };
+    let mut redis = Redis::start(scenario.server.dir(), args.timeout())?;
+    let mut flaredb = Flaredb::start(args, scenario)?;
     let mut results = Results::default();
-    let outcome = measure_all(args, scenario, flaredb.as_mut(), &mut redis, &mut results);
+    let outcome = measure_all(args, scenario, &mut flaredb, &mut redis, &mut results);
     let mut report = results.report(args, scenario);
     if let Err(error) = outcome {
-        if let Some(flaredb) = &mut flaredb {
-            flaredb.print_logs();
-        }
+        flaredb.print_logs();
         report.defer_error(&error);
     }
     Ok(report)
@@ -98,50 +90,44 @@ pub(crate) fn run(args: &TransferArgs, scenario: &Scenario<'_>) -> Result<Report
 fn measure_all(
     args: &TransferArgs,
     scenario: &Scenario<'_>,
-    mut flaredb: Option<&mut Flaredb>,
+    flaredb: &mut Flaredb,
     redis: &mut Redis,
     results: &mut Results,
 ) -> Result<(), BenchError> {
-    println!("loading {} MiB in values of {} bytes", scenario.bytes >> 20, scenario.value_bytes);
-    if let Some(flaredb) = &flaredb {
-        flaredb.dataset().write_to(flaredb.cluster().client(0))?;
-    }
-    let redis_data = Dataset::new(&[(0, SLOTS - 1)], scenario.bytes, scenario.value_bytes);
+    println!("loading {} MiB in values of {VALUE_BYTES} bytes", scenario.bytes >> 20);
+
+    flaredb.dataset().write_to(flaredb.cluster().client(0))?;
+
+    let redis_data = Dataset::new(&[(0, SLOTS - 1)], scenario.bytes, VALUE_BYTES);
     redis_data.write_to(redis.primary())?;
     for link in args.links() {
-        let foreground = match &mut flaredb {
-            Some(flaredb) if args.is_loaded() => {
-                flaredb.reset(link)?;
-                Some(Foreground::calibrate(flaredb.cluster_mut(), link, scenario)?)
-            }
-            _ => None,
+        let foreground = if args.is_loaded() {
+            flaredb.reset(link)?;
+            Some(Foreground::calibrate(flaredb.cluster_mut(), link, scenario)?)
+        } else {
+            None
         };
         for (round, &peer) in schedule(&[Peer::Redis, Peer::Flaredb], scenario.rounds as usize) {
             if peer == Peer::Redis {
-                wait_until_idle(flaredb.as_deref())?;
+                // FlareDB's background work would slow another system down.
+                flaredb.wait_for_idle_snapshots()?;
                 results.record(round, redis.synchronise(link, &redis_data)?);
                 continue;
             }
             if scenario.has_disk_repair {
-                wait_until_idle(flaredb.as_deref())?;
+                flaredb.wait_for_idle_snapshots()?;
                 let (bytes, elapsed) =
-                    repair_on_disk(scenario.nodes.dir(), link, scenario.bytes, args.timeout())?;
+                    repair_on_disk(scenario.server.dir(), link, scenario.bytes, args.timeout())?;
                 results
                     .record(round, Sample::new(DISK_REPAIR, link, (bytes >> 20) as f64, elapsed));
             }
-            if let Some(flaredb) = &mut flaredb {
-                for &transfer in scenario.transfers {
-                    results.record(round, measure(flaredb, transfer, link, foreground.as_ref())?);
-                }
+
+            for &transfer in scenario.transfers {
+                results.record(round, measure(flaredb, transfer, link, foreground.as_ref())?);
             }
         }
     }
     Ok(())
-}
-
-/// FlareDB's background work would slow another system down.
-fn wait_until_idle(flaredb: Option<&Flaredb>) -> Result<(), BenchError> {
-    flaredb.map_or(Ok(()), Flaredb::wait_for_idle_snapshots)
 }
 
 fn measure(

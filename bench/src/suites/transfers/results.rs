@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Scenario, Transfer, TransferArgs};
+use super::{Scenario, Transfer, TransferArgs, VALUE_BYTES};
 use crate::network::Link;
 use crate::probe::Latency;
 use crate::report::{Better, Bound, MILLIS, OURS, Report, Role, Unit, print_figures};
@@ -99,7 +99,7 @@ impl Results {
     /// Prints the medians, and returns the figures with their verdicts.
     pub(super) fn report(&self, args: &TransferArgs, scenario: &Scenario<'_>) -> Report {
         let mut report = Report::default();
-        let reference = Link::new(REFERENCE_RTT, args.bandwidth());
+        let reference = Link::new(REFERENCE_RTT);
         for link in args.links() {
             for transfer in scenario.transfers.iter().map(|transfer| transfer.name()) {
                 if args.is_loaded() {
@@ -115,8 +115,7 @@ impl Results {
         print_figures(report.figures(), "");
         report.with_details(json!({
             "mib": scenario.bytes >> 20,
-            "value_bytes": scenario.value_bytes,
-            "bandwidth_mbit": args.bandwidth(),
+            "value_bytes": VALUE_BYTES,
             "transfers": self.0,
         }))
     }
@@ -171,7 +170,7 @@ mod tests {
 
     #[test]
     fn rates_are_judged_against_redis_and_against_the_shorter_round_trip() {
-        let [near, far] = [10, 50].map(|millis| Link::new(Duration::from_millis(millis), None));
+        let [near, far] = [10, 50].map(|millis| Link::new(Duration::from_millis(millis)));
         let (mut results, mut report) = (Results::default(), Report::default());
         for link in [near, far] {
             for (transfer, mib) in [(FULL_SYNC, 100.0), ("move", 30.0), ("split", 30.0)] {
@@ -182,6 +181,6 @@ mod tests {
         results.add_idle(&mut report, "split", near, near);
         results.add_idle(&mut report, "move", far, near);
         let reached = Vec::from_iter(report.verdicts().iter().map(|verdict| verdict.reached));
-        assert_eq!(reached, [Some(false), Some(true), Some(true)]);
+        assert_eq!(reached, [false, true, true]);
     }
 }

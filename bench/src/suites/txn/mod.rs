@@ -1,9 +1,6 @@
-//! `bench txn`: cross-group transactions, forwarding, batches, consistent cuts and CPU cost.
+//! `bench txn`: cross-group transactions, forwarding and batches.
 
-mod cuts;
 mod parts;
-
-use std::path::PathBuf;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
@@ -11,14 +8,13 @@ use serde_json::json;
 
 use crate::error::BenchError;
 use crate::load::{LoadArgs, OnError};
-use crate::peers::{Cluster, NodesArgs, Setup};
+use crate::peers::{Cluster, ServerArgs, Setup};
 use crate::report::{OURS, Report, median, range, ratios};
 use crate::rows::{Metric, Results, Runner};
 
 const EXAMPLES: &str = "Examples:
-  bench txn --dir /var/lib/flaredb --baseline /opt/flaredb-old/flaredb
-  bench txn --part transactions,forwarding --seconds 5 --rounds 5
-  bench txn --part cuts --cut-groups 48,1000";
+  bench txn --dir /var/lib/flaredb
+  bench txn --part transactions,forwarding --seconds 5 --rounds 5";
 
 /// Enough keys for several pairs per client.
 const KEYS_MIN: u64 = 1000;
@@ -31,39 +27,26 @@ enum Part {
     Forwarding,
     /// Pipelines and contended keys on the standalone port, against Redis.
     Batches,
-    /// Write latency with and without consistent cuts.
-    Cuts,
-    /// Server CPU time per single-key command, against `--baseline`.
-    Cpu,
 }
 
 /// Arguments of `bench txn`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct TxnArgs {
-    /// Parts to run, comma-separated [default: all; cpu only with --baseline].
+    /// Parts to run, comma-separated [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<Part>,
-    /// Path of the flaredb binary that the cpu part compares with.
-    #[arg(long)]
-    baseline: Option<PathBuf>,
-    /// Group counts of the cuts part, comma-separated.
-    #[arg(long, value_delimiter = ',', default_value = "48,3000", value_parser = count())]
-    cut_groups: Vec<usize>,
-    /// Duration of each measurement, in seconds; the cuts part measures twice as long.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// Number of rounds.
-    #[arg(long, default_value_t = 3, value_parser = count())]
+    #[arg(long, default_value_t = 3)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     rounds: usize,
     #[command(flatten)]
     load: LoadArgs,
     #[command(flatten)]
-    nodes: NodesArgs,
-}
-
-fn count() -> RangedU64ValueParser<usize> {
-    RangedU64ValueParser::new().range(1..)
+    server: ServerArgs,
 }
 
 /// A run of the suite, to which each part adds its results.
@@ -102,9 +85,6 @@ fn start_flaredb(setup: Setup) -> Result<Cluster, BenchError> {
 
 pub(crate) fn run(args: &TxnArgs) -> Result<Report, BenchError> {
     let runs = |part: &Part| args.part.is_empty() || args.part.contains(part);
-    if args.part.contains(&Part::Cpu) && args.baseline.is_none() {
-        return Err(BenchError::Usage("--part cpu needs --baseline PATH".to_owned()));
-    }
     if runs(&Part::Transactions) && args.load.keys < KEYS_MIN {
         return Err(BenchError::Usage(format!("--keys must be at least {KEYS_MIN}")));
     }
@@ -112,13 +92,10 @@ pub(crate) fn run(args: &TxnArgs) -> Result<Report, BenchError> {
     let (results, report, notes) = Default::default();
     let mut txn = Txn { args, runner, results, report, notes };
     for part in Part::value_variants().iter().copied().filter(runs) {
-        match (part, &args.baseline) {
-            (Part::Transactions, _) => txn.transactions(),
-            (Part::Forwarding, _) => txn.forwarding(),
-            (Part::Batches, _) => txn.batches(),
-            (Part::Cuts, _) => txn.cuts(),
-            (Part::Cpu, Some(baseline)) => txn.cpu(baseline),
-            (Part::Cpu, None) => println!("the cpu part is skipped: it needs --baseline PATH"),
+        match part {
+            Part::Transactions => txn.transactions(),
+            Part::Forwarding => txn.forwarding(),
+            Part::Batches => txn.batches(),
         }
     }
     txn.results.finish(&mut txn.report);

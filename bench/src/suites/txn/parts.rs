@@ -1,6 +1,5 @@
 //! The parts of `bench txn` that are presets over the table of rows: their systems and goals.
 
-use std::path::Path;
 use std::time::Duration;
 
 use super::{Txn, start_flaredb};
@@ -9,25 +8,20 @@ use crate::load::{OnError, Op, Plan, Shape, Workload, call, key};
 use crate::peers::{Cluster, Peer, Setup};
 use crate::report::{Bound, OURS, Role, Who, distinct};
 use crate::rounds::{rotated, schedule};
-use crate::rows::table::{
-    BATCHES, FORWARDING, MSET, SERIAL_MSET, SERIAL_SET, SINGLE_KEY, TRANSACTIONS,
-};
-use crate::rows::{CPU, GROUPS, Metric, P50, P99, RATE, Route, Row, first_pair};
+use crate::rows::table::{BATCHES, FORWARDING, MSET, SERIAL_MSET, SERIAL_SET, TRANSACTIONS};
+use crate::rows::{GROUPS, Metric, P50, P99, RATE, Route, Row, first_pair};
 use crate::wait::poll;
 
 const DIRECT: Who<'static> = (Role::Limit, "direct");
-const BASELINE: Who<'static> = (Role::Peer, "baseline");
 /// The share of Redis's rate that each row of the batches part must reach.
 const REDIS_SHARE: f64 = 0.15;
-/// Measurements per row and binary in each round of the cpu part. The goal's margin is small.
-const CPU_REPEATS: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Txn<'_> {
     /// Atomic operations on two keys, on FlareDB, etcd and Redis.
     pub(super) fn transactions(&mut self) {
         for (_, &peer) in schedule(&[Peer::Flaredb, Peer::Etcd, Peer::Redis], self.args.rounds) {
-            let setup = self.args.nodes.setup(peer, GROUPS);
+            let setup = self.args.server.processes(peer, GROUPS);
             let cluster =
                 if peer.is_flaredb() { self.start_filled(setup) } else { self.start_warm(setup) };
             self.measure_rows("transactions", peer, cluster, &TRANSACTIONS);
@@ -92,42 +86,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Server CPU time per pipelined single-key command, against another flaredb binary.
-    pub(super) fn cpu(&mut self, baseline: &Path) {
-        let result = (1..=self.args.rounds).try_for_each(|round| self.cpu_round(baseline, round));
-        self.report.check("cpu", result);
-        for row in SINGLE_KEY {
-            let [cpu] = self.publish(&row.name(), [CPU]);
-            self.note_ratio(&cpu, BASELINE.1);
-            self.report.judge(&cpu, Bound::Ratio(1.03, BASELINE.1));
-        }
-    }
-
-    /// Starts a cluster of each binary and alternates between them, while the other is idle.
-    fn cpu_round(&mut self, baseline: &Path, round: usize) -> Result<(), BenchError> {
-        let ours = self.args.nodes.setup(Peer::Flaredb, GROUPS);
-        let theirs = Setup { program: Some(baseline.to_owned()), ..ours.clone() };
-        let mut clusters = Vec::new();
-        for (who, setup) in rotated(&[(OURS, ours), (BASELINE, theirs)], round) {
-            clusters.push((*who, self.start_filled(setup.clone())?));
-        }
-        for row in SINGLE_KEY {
-            for _ in 0..CPU_REPEATS {
-                clusters.reverse();
-                for (who, cluster) in &mut clusters {
-                    self.measure(cluster, &row, *who);
-                    if !row.shape().workload.reads() {
-                        // Snapshots and segment preallocation outlast a write load.
-                        cluster.wait_for_idle_disk();
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn standalone_setup(&self, peer: Peer) -> Setup {
-        Setup { has_standalone: true, ..self.args.nodes.setup(peer, GROUPS) }
+        Setup { has_standalone: true, ..self.args.server.processes(peer, GROUPS) }
     }
 
     /// Starts a system and writes every key, so that reads find a value.

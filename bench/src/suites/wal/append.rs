@@ -1,9 +1,9 @@
-//! Throughput, latency and CPU cost of durable appends, and stalls at segment switches.
+//! Throughput, latency and CPU cost of durable appends.
 
 use std::time::Duration;
 
+use super::WalArgs;
 use super::sample::{Cell, Sample, cells, rounds};
-use super::{STALL_TIMES, WalArgs};
 use crate::error::BenchError;
 use crate::logs::{self, Corpus, Load, OURS, Shape};
 use crate::process::Scratch;
@@ -12,8 +12,6 @@ use crate::rounds::schedule;
 
 /// Longer than any log takes to create its first segments.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// The workload of the stall test, large enough to cross many segments.
-const STALL: Cell = Cell { outstanding: 16, payload: 4096 };
 /// A row is marked if other work used more cores than this.
 const LOST_CORES: f64 = 0.5;
 
@@ -30,16 +28,11 @@ pub(super) fn measure(args: &WalArgs, corpus: &Corpus) -> Result<Vec<Sample>, Be
     for &outstanding in &args.outstanding {
         for &payload in &args.payload {
             let cell = Cell { outstanding, payload };
-            samples.extend(run_rounds(args, corpus, cell, args.seconds(), args.rounds())?);
+            samples.extend(run_rounds(args, corpus, cell)?);
         }
     }
     print(&samples);
     Ok(samples)
-}
-
-pub(super) fn measure_stall(args: &WalArgs, corpus: &Corpus) -> Result<Vec<Sample>, BenchError> {
-    let seconds = args.seconds() * STALL_TIMES;
-    run_rounds(args, corpus, STALL, seconds, args.long_rounds()).inspect(|samples| print(samples))
 }
 
 /// Runs the rounds on new logs, rotating the order of the systems.
@@ -47,20 +40,15 @@ fn run_rounds(
     args: &WalArgs,
     corpus: &Corpus,
     Cell { outstanding, payload }: Cell,
-    seconds: f64,
-    rounds: usize,
 ) -> Result<Vec<Sample>, BenchError> {
-    let measured = Duration::from_secs_f64(seconds);
+    let (measured, rounds) = (Duration::from_secs_f64(args.seconds), args.rounds());
     println!("measuring {outstanding} × {payload} B, {rounds} rounds of {measured:?}");
     let segment_bytes = wal::WalConfig::new("").segment_bytes;
     let load = Load { outstanding, payload, warm_up: WARM_UP, measured, segment_bytes };
     let mut samples = Vec::new();
-    for (round, system) in schedule(&args.systems(), rounds) {
-        let attempt = || {
-            let done = (system.append)(Scratch::new(&args.dir, "wal")?.path(), &load, corpus)?;
-            Ok(Sample::new(system.name, &load, round, &done))
-        };
-        samples.push(args.quiet.undisturbed(attempt, |sample| Some(sample.lost_cores()))?);
+    for (round, system) in schedule(&logs::systems(), rounds) {
+        let done = (system.append)(Scratch::new(&args.dir, "wal")?.path(), &load, corpus)?;
+        samples.push(Sample::new(system.name, &load, round, &done));
     }
     Ok(samples)
 }

@@ -3,25 +3,19 @@
 use super::recovery::{self, RecoverySample};
 use super::sample::{Cell, Sample, cells, rounds};
 use crate::logs::{self, DISK, OKAYWAL, OURS, OURS_NEW, RAFT_ENGINE, Shape};
-use crate::report::{Better, Bound, MILLIS, Report, Role, Unit, distinct, median};
+use crate::report::{Better, Bound, Report, Role, Unit, distinct, median};
 
 /// Writes of at least this many bytes have a goal relative to the disk.
 const LARGE_BATCH: usize = 256 << 10;
 /// The throughput at which CPU use is compared, in bytes per second.
 const CPU_RATE: f64 = 500e6;
 
-pub(super) fn report(append: &[Sample], stall: &[Sample], recovery: &[RecoverySample]) -> Report {
+pub(super) fn report(append: &[Sample], recovery: &[RecoverySample]) -> Report {
     let mut report = Report::default();
     for cell in cells(append) {
         add_appends(&mut report, append, cell);
     }
     add_cpu(&mut report, append);
-    for cell in cells(stall) {
-        add(&mut report, "longest wait over changes of segments", MILLIS, |system| {
-            let waits = rounds(stall, system, cell, |s| s.max_micros / 1e3);
-            Vec::from_iter(waits.into_iter().reduce(f64::max))
-        });
-    }
     for payload in distinct(recovery.iter().map(|sample| sample.payload)) {
         add_recovery(&mut report, recovery, payload);
     }
@@ -128,19 +122,10 @@ mod tests {
             samples.push(example(OURS, cell, round + 1, *ours));
             samples.push(example(DISK, cell, round + 1, *disk));
         }
-        let report = report(&samples, &[], &[]);
+        let report = report(&samples, &[]);
         let verdicts = report.verdicts();
         let processors = verdicts.iter().find(|v| v.what.contains("processors")).unwrap();
-        assert_eq!(processors.reached, Some(false));
+        assert!(!processors.reached);
         assert_eq!(verdicts.len(), 1, "nothing is said about logs that were not measured");
-    }
-
-    #[test]
-    fn the_longest_wait_of_any_round_counts() {
-        let cell = Cell { outstanding: 16, payload: 4096 };
-        let samples = [example(OURS, cell, 1, 4_000.0), example(OURS, cell, 2, 400.0)];
-        let report = report(&[], &samples, &[]);
-        assert_eq!(report.figures().0[0].rounds, [10.0]);
-        assert!(report.verdicts().is_empty());
     }
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::WalArgs;
 use crate::error::{BenchError, Context};
 use crate::files;
-use crate::logs::{Corpus, DISK, LogSystem, OURS};
+use crate::logs::{self, Corpus, DISK, LogSystem, OURS};
 use crate::process::Scratch;
 use crate::report::{Cells, distinct, median, median_ratio, print_table};
 use crate::rounds::schedule;
@@ -61,7 +61,7 @@ impl RecoverySample {
 
 /// Fills the logs, one payload size after the other, and opens them in alternating rounds.
 pub(super) fn measure(args: &WalArgs, corpus: &Corpus) -> Result<Vec<RecoverySample>, BenchError> {
-    let rounds = args.long_rounds();
+    let rounds = args.rounds();
     let mib = args.recovery_bytes() >> 20;
     println!("\nrecovery of {mib} MiB of payload, {rounds} alternating rounds, one thread");
     let mut samples = Vec::new();
@@ -83,7 +83,7 @@ fn measure_one(
 ) -> Result<(), BenchError> {
     let entries = (args.recovery_bytes() / payload as u64).max(1);
     let mut filled: Vec<(LogSystem, Scratch)> = Vec::new();
-    for system in args.systems() {
+    for system in logs::systems() {
         if let Some(reopen) = system.reopen {
             let scratch = Scratch::new(&args.dir, "reopen")?;
             (reopen.fill)(scratch.path(), corpus, entries, payload)?;

@@ -18,13 +18,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum, value_parser};
+use flaredb_settings::values::parse_duration;
 use serde_json::json;
 
 use self::subject::{Subject, System};
 use crate::error::{BenchError, Context};
 use crate::load::{Access, Keys, Plan, RECORD_BYTES, Shape, Workload};
 use crate::machine;
-use crate::network::{Link, parse_millis};
+use crate::network::Link;
 use crate::peers::{Cluster, Peer, Setup};
 use crate::report::{Bound, Report, distinct, print_figures};
 use crate::rounds::schedule;
@@ -36,12 +37,12 @@ pub(crate) use unreplicated::run as unreplicated;
 
 const EXAMPLES: &str = "Examples:
   bench ycsb --dir /var/lib/flaredb
-  bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2
-  bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10
+  bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2ms
+  bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10ms
   bench ycsb --system ranges,rocksdb --workload a,b,e
   bench ycsb --system ranges,remote --workload a,b,e --size cached --clients 1,16,256
   bench ycsb --workload splits,bulk
-  bench ycsb --workload outboxes --rtt 10
+  bench ycsb --workload outboxes --rtt 10ms
   bench ycsb --workload transfer-uniform,transfer-hot,read-modify-write --clients 64";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -132,9 +133,9 @@ pub(crate) struct YcsbArgs {
     /// Requests per second in the splits workload.
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..))]
     split_rate: u32,
-    /// Round-trip times between nodes, in milliseconds, comma-separated; 0 uses no relay. The
+    /// Round-trip times between nodes, comma-separated, such as 0,10ms; 0 uses no relay. The
     /// workloads splits, bulk and outboxes use the first.
-    #[arg(long, value_delimiter = ',', default_value = "0", value_parser = parse_millis)]
+    #[arg(long, value_delimiter = ',', default_value = "0", value_parser = parse_duration)]
     rtt: Vec<Duration>,
     /// Seconds to wait at most for an idle machine before each measurement.
     #[arg(long, default_value_t = 3)]
@@ -182,7 +183,7 @@ impl YcsbArgs {
         let own = std::env::current_exe().context("finding this executable")?;
         Ok(Setup {
             program: (peer != Peer::Etcd).then_some(own),
-            link: Link::new(rtt, None).if_limited(),
+            link: Link::new(rtt).if_limited(),
             arguments: vec![format!("--cache-bytes={}", self.cache_bytes(size))],
             ..Setup::new(peer, &self.dir)
         })

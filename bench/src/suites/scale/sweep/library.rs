@@ -47,12 +47,7 @@ fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
         program: "dragonboat-node",
         install: "go build -C bench/dragonboat -o ~/go/bin/dragonboat-node",
     })?;
-    Ok(Program::Dragonboat {
-        path,
-        workers: args.dragonboat_workers,
-        tick_millis: args.dragonboat_tick_millis,
-        on_disk: args.on_disk,
-    })
+    Ok(Program::Dragonboat { path, workers: args.dragonboat_workers, on_disk: args.on_disk })
 }
 
 /// Runs a job once all groups have quiesced, and stops its writes afterwards.

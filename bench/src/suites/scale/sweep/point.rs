@@ -1,4 +1,4 @@
-//! The points of the sweeps, and the quantities measured at each.
+//! The points of the sweep, and the quantities measured at each.
 
 use std::fmt;
 
@@ -59,7 +59,6 @@ impl Point {
         match self.access {
             Access::Uniform => "uniform",
             Access::Zipf => "Zipfian",
-            Access::Hot => "hot",
             Access::Scrambled => "scrambled",
         }
     }
@@ -69,35 +68,6 @@ impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { groups, keys, value_bytes, .. } = self;
         write!(f, "{groups} groups, {keys} {} keys, {value_bytes} B", self.access_name())
-    }
-}
-
-/// The variable of a sweep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sweep {
-    Groups,
-    Keys,
-    Values,
-}
-
-impl Sweep {
-    pub(super) const ALL: [Self; 3] = [Self::Groups, Self::Keys, Self::Values];
-
-    /// Returns its name in file names, and its axis title.
-    pub(super) fn names(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Groups => ("groups", "active groups"),
-            Self::Keys => ("data", "keys"),
-            Self::Values => ("values", "value bytes"),
-        }
-    }
-
-    pub(super) fn x(self, point: Point) -> f64 {
-        match self {
-            Self::Groups => point.groups as f64,
-            Self::Keys => point.keys as f64,
-            Self::Values => point.value_bytes as f64,
-        }
     }
 }
 

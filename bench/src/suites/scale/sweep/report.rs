@@ -6,14 +6,14 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use super::footprint::Footprint;
-use super::overwrite::Overwrite;
-use super::point::{CPU, Point, QUANTITIES, Quantity, RATE, Run, Sweep, System};
+use super::point::{CPU, Point, QUANTITIES, Quantity, RATE, Run, System};
 use crate::error::{BenchError, Context};
 use crate::peers::Peer;
 use crate::report::{
-    Axis, Better, Bound, Cells, Chart, Line, MILLIS, OURS, Report, distinct, median, print_table,
+    Better, Bound, Cells, Chart, Line, OURS, Report, distinct, median, print_table,
 };
 
+const GROUPS_TITLE: &str = "active groups";
 /// The server's goals at this many groups, relative to the baseline.
 const GOAL_GROUPS: u64 = 3_000;
 const GROUP_GOALS: [(Quantity, f64); 2] = [(RATE, 0.7), (CPU, 1.7)];
@@ -23,27 +23,22 @@ const PEER_GOAL_GROUPS: [u64; 2] = [48, 3_000];
 /// The same with `--on-disk`.
 const DISK_GOALS: [(Quantity, f64); 1] = [(RATE, 2.0)];
 const DISK_GOAL_GROUPS: [u64; 1] = [48];
-const AMPLIFICATION_MAX: f64 = 4.0;
-/// The longest wait must not grow with the data. Single maxima vary by about this factor.
-const WAIT_GROWTH_MAX: f64 = 1.5;
 
 /// The results of `bench scale`.
 #[derive(Debug, Default)]
 pub(super) struct ScaleReport {
     on_disk: bool,
-    points: Vec<(Sweep, Point)>,
     runs: Vec<Run>,
-    overwrites: Vec<Overwrite>,
     footprints: Vec<Footprint>,
     report: Report,
 }
 
 impl ScaleReport {
-    pub(super) fn new(points: Vec<(Sweep, Point)>, on_disk: bool) -> Self {
-        Self { on_disk, points, ..Self::default() }
+    pub(super) fn new(on_disk: bool) -> Self {
+        Self { on_disk, ..Self::default() }
     }
 
-    /// Writes `<sweep>-<quantity>.svg` files.
+    /// Writes `groups-<quantity>.svg` files.
     fn save_charts(&self, dir: &Path) -> Result<(), BenchError> {
         std::fs::create_dir_all(dir).context(format!("creating {}", dir.display()))?;
         self.charts().iter().try_for_each(|(name, chart)| chart.save(&dir.join(name)))
@@ -55,14 +50,6 @@ impl ScaleReport {
             let what = format!("round {round}  {system:<10} {point}");
             println!("{what:<64} {per_second:>9.0}/s  p99 {p99_millis:>7.2} ms");
             self.runs.push(Run { round, ..run });
-        }
-    }
-
-    pub(super) fn add_overwrite(&mut self, keys: u64, result: Result<Overwrite, BenchError>) {
-        let what = format!("overwrites of {keys} keys");
-        if let Some(row) = self.report.check(&what, result) {
-            println!("{what}: {:.2} disk bytes per byte", row.amplification);
-            self.overwrites.push(row);
         }
     }
 
@@ -81,18 +68,15 @@ impl ScaleReport {
 
     /// Prints the tables, and derives the figures, verdicts and charts. `base` is the baseline.
     pub(super) fn finish(mut self, base: Point, svg_dir: Option<&Path>) -> Report {
-        Sweep::ALL.into_iter().for_each(|sweep| self.print_sweep(sweep));
+        self.print_sweep();
         self.add_sweep_figures(base);
-        self.finish_overwrites();
         self.finish_footprints();
         if let Some(Err(error)) = svg_dir.map(|dir| self.save_charts(dir)) {
             self.report.defer_error(&error);
         }
-        self.charts().into_iter().for_each(|(_, chart)| self.report.add_chart(chart));
         self.report.with_details(json!({
             "on_disk": self.on_disk,
             "runs": self.runs,
-            "overwrites": self.overwrites,
             "footprints": self.footprints,
         }))
     }
@@ -110,26 +94,25 @@ impl ScaleReport {
         median(self.runs_at(system, point).map(quantity.of))
     }
 
-    /// Returns the measured points of a sweep in ascending order, per system and distribution.
-    fn series(&self, sweep: Sweep) -> Vec<(System, Vec<Point>)> {
+    /// Returns the measured points in ascending order, per system and distribution.
+    fn series(&self) -> Vec<(System, Vec<Point>)> {
         let mut series: Vec<(System, Vec<Point>)> = Vec::new();
         for &system in System::value_variants() {
-            let points = self.points.iter().filter(|(of, _)| *of == sweep).map(|(_, point)| *point);
-            let mut points: Vec<Point> =
-                points.filter(|point| self.runs_at(system, *point).next().is_some()).collect();
-            points.sort_by_key(|point| (point.access as u8, sweep.x(*point) as u64));
+            let runs = self.runs.iter().filter(|run| run.system == system);
+            let mut points = distinct(runs.map(|run| run.point));
+            points.sort_by_key(|point| (point.access as u8, point.groups));
             let lines = points.chunk_by(|a, b| a.access == b.access);
             series.extend(lines.map(|line| (system, line.to_vec())));
         }
         series
     }
 
-    fn print_sweep(&self, sweep: Sweep) {
+    fn print_sweep(&self) {
         let mut rows = Vec::new();
-        for (system, points) in self.series(sweep) {
+        for (system, points) in self.series() {
             for point in points {
                 let mut row = Cells::new("system", line_name(system, point))
-                    .exact(sweep.names().1, sweep.x(point));
+                    .exact(GROUPS_TITLE, point.groups);
                 for quantity in QUANTITIES {
                     row = row.number(quantity.unit, self.median(system, point, quantity));
                 }
@@ -139,30 +122,27 @@ impl ScaleReport {
         print_table(rows, &format!("Values are medians of the rounds{}.", self.state_suffix()));
     }
 
-    /// Returns the file name and chart of each measured sweep and quantity.
+    /// Returns the file name and chart of each quantity, if the sweep has run.
     fn charts(&self) -> Vec<(String, Chart)> {
         let (mut charts, state) = (Vec::new(), self.state_suffix());
-        for sweep in Sweep::ALL {
-            let (series, (name, x_title)) = (self.series(sweep), sweep.names());
-            for quantity in QUANTITIES.into_iter().filter(|_| !series.is_empty()) {
-                let line = |(system, points): &(System, Vec<Point>)| Line {
-                    name: line_name(*system, points[0]),
-                    role: system.who().0,
-                    points: points
-                        .iter()
-                        .map(|&p| (sweep.x(p), self.median(*system, p, quantity)))
-                        .filter(|(_, y)| y.is_finite())
-                        .collect(),
-                };
-                let chart = Chart {
-                    title: format!("{} by {x_title}, three replicas{state}", quantity.unit),
-                    x: Axis::log(x_title),
-                    y: Axis::linear(quantity.unit),
-                    lines: series.iter().map(line).filter(|line| !line.points.is_empty()).collect(),
-                    events: Vec::new(),
-                };
-                charts.push((format!("{name}-{}.svg", quantity.name), chart));
-            }
+        let series = self.series();
+        for quantity in QUANTITIES.into_iter().filter(|_| !series.is_empty()) {
+            let line = |(system, points): &(System, Vec<Point>)| Line {
+                name: line_name(*system, points[0]),
+                role: system.who().0,
+                points: points
+                    .iter()
+                    .map(|&p| (p.groups as f64, self.median(*system, p, quantity)))
+                    .filter(|(_, y)| y.is_finite())
+                    .collect(),
+            };
+            let chart = Chart {
+                title: format!("{} by {GROUPS_TITLE}, three replicas{state}", quantity.unit),
+                x_title: GROUPS_TITLE,
+                y_title: quantity.unit,
+                lines: series.iter().map(line).filter(|line| !line.points.is_empty()).collect(),
+            };
+            charts.push((format!("groups-{}.svg", quantity.name), chart));
         }
         charts
     }
@@ -214,34 +194,6 @@ impl ScaleReport {
         }
     }
 
-    fn finish_overwrites(&mut self) {
-        self.overwrites.sort_by_key(|row| row.keys);
-        let cells = |row: &Overwrite| {
-            Cells::new("overwritten keys", row.keys)
-                .number("seconds", row.seconds)
-                .exact("snapshots", row.snapshots)
-                .number("writes/s", row.per_second)
-                .number("disk B/B", row.amplification)
-                .number("p99 ms", row.p99_millis)
-                .number("longest ms", row.longest_millis)
-                .number("control ms", row.control_millis)
-        };
-        print_table(self.overwrites.iter().map(cells), "");
-        for row in &self.overwrites {
-            let name = |what| format!("overwrites of {} keys, {what}", row.keys);
-            let amplification = name("disk bytes per byte");
-            self.report.add(&amplification, OURS, ("", Better::Less), vec![row.amplification]);
-            self.report.judge(&amplification, Bound::Value(AMPLIFICATION_MAX));
-            self.report.add(&name("longest wait"), OURS, MILLIS, vec![row.longest_millis]);
-        }
-        if let [small, .., large] = &self.overwrites[..] {
-            let what = format!("longest wait, {} keys against {}", large.keys, small.keys);
-            let growth = large.longest_millis / small.longest_millis;
-            self.report.add(&what, OURS, ("×", Better::Less), vec![growth]);
-            self.report.judge(&what, Bound::Value(WAIT_GROWTH_MAX));
-        }
-    }
-
     fn finish_footprints(&mut self) {
         let mut rows = Vec::new();
         for &Footprint { peer, keys, bytes_per_key, restart_seconds } in &self.footprints {
@@ -269,8 +221,7 @@ mod tests {
     fn group_goals_compare_runs_of_the_same_round() {
         let base = Point { groups: 6, keys: 100, value_bytes: 8, access: Access::Uniform };
         let many = Point { groups: GOAL_GROUPS, ..base };
-        let mut report =
-            ScaleReport::new(vec![(Sweep::Groups, many), (Sweep::Groups, base)], false);
+        let mut report = ScaleReport::new(false);
         // The first round has no baseline.
         for (round, point, writes, cpu_seconds) in
             [(1, many, 1, 1.0), (2, base, 100, 1.0), (2, many, 80, 1.6)]
@@ -285,7 +236,7 @@ mod tests {
         let report = report.finish(base, None);
         let verdicts: Vec<_> =
             report.verdicts().iter().map(|v| (v.ours.as_str(), v.reached)).collect();
-        assert_eq!(verdicts, [("0.80 ×", Some(true)), ("2.00 ×", Some(false))]);
+        assert_eq!(verdicts, [("0.80 ×", true), ("2.00 ×", false)]);
         assert_eq!(name, "groups-rate.svg");
         assert_eq!(chart.lines[0].points, [(6.0, 100.0), (3_000.0, 40.5)]);
     }

@@ -1,4 +1,4 @@
-//! The sweeps' measurements of the FlareDB server.
+//! The sweep's measurements of the FlareDB server.
 
 use std::cell::RefCell;
 
@@ -33,7 +33,7 @@ fn run(args: &ScaleArgs, cluster: &Cluster, point: Point) -> Result<Run, BenchEr
         cpu_seconds
     };
     let plan = args.plan(point);
-    let measured = args.load.undisturbed(|| load::run(cluster.target(), &plan, sample))?;
+    let measured = load::run(cluster.target(), &plan, sample)?;
     let samples = samples.into_inner().into_iter().collect::<Result<Vec<_>, _>>()?;
     let counters = samples.last_chunk().copied().unwrap_or_default();
     Run::new((System::Server, point), &measured.latency, measured.elapsed.as_secs_f64(), counters)
