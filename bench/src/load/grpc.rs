@@ -4,10 +4,16 @@
 //! response to a Txn must also report success and two results, and records are checked in full.
 
 mod bank;
+mod messages;
 
 use std::sync::Arc;
 
+use prost::bytes::Bytes;
+
 use self::bank::BankCall;
+use self::messages::{
+    Call, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, decode,
+};
 use super::bank::BankLoad;
 use super::records::{Records, Request};
 use super::wire::{Decoded, Op, Wire};
@@ -28,11 +34,6 @@ const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 
 const SETTING_INITIAL_WINDOW: [u8; 2] = [0, 4];
-
-const PUT: &str = "/etcdserverpb.KV/Put";
-/// Linearizable unless a request says otherwise.
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const TXN: &str = "/etcdserverpb.KV/Txn";
 
 const FLAG_ACK: u8 = 1;
 const FLAG_END_STREAM: u8 = 1;
@@ -62,41 +63,24 @@ impl Wire for Grpc {
     }
 
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
-        let (stream, mut message) = (self.next_stream, Vec::new());
-        if let Some(load) = &self.bank {
-            let call = BankCall::new(load, keys);
-            let method = call.start(&mut message);
-            self.checked.push((stream, Expected::Bank(call), Vec::new()));
-            return self.send(method, &message, out);
-        }
-        let method = match (&mut self.records, op) {
-            (Some(records), _) => {
+        let (call, expected) = match (&self.bank, &mut self.records, op) {
+            (Some(load), ..) => {
+                let call = BankCall::new(load, keys);
+                (call.start(), Some(Expected::Bank(call)))
+            }
+            (None, Some(records), _) => {
                 let request = records.request(op, keys[0]);
-                let method = encode_request(&request, &mut message);
-                self.checked.push((stream, Expected::Records(request), Vec::new()));
-                method
+                (record_call(&request), Some(Expected::Records(request)))
             }
-            (None, Op::Set) => {
-                message = self.put(keys[0]);
-                PUT
-            }
-            (None, Op::Get) => {
-                bytes_field(1, keys[0], &mut message);
-                RANGE
-            }
-            (None, Op::SetPair) => {
-                // Field 2 is both `RequestOp.request_put` and `TxnRequest.success`.
-                for key in keys {
-                    let mut request = Vec::new();
-                    bytes_field(2, &self.put(key), &mut request);
-                    bytes_field(2, &request, &mut message);
-                }
-                self.checked.push((stream, Expected::TxnSuccess, Vec::new()));
-                TXN
+            (None, None, Op::Set) => (Call::Put(self.put(keys[0])), None),
+            (None, None, Op::Get) => (Call::Range(RangeRequest::of_key(keys[0])), None),
+            (None, None, Op::SetPair) => {
+                let puts = keys.iter().map(|key| RequestOp::put(self.put(key))).collect();
+                (Call::Txn(TxnRequest::unconditional(puts)), Some(Expected::TxnSuccess))
             }
             _ => unreachable!("no suite sends {op:?} to etcd"),
         };
-        self.send(method, &message, out);
+        self.send(&call, expected, out);
     }
 
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError> {
@@ -121,13 +105,20 @@ enum Expected {
 }
 
 impl Expected {
-    /// Checks a response. Returns a `TxnRequest` if the operation continues with one.
-    fn check(&mut self, response: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    /// Checks a response. Returns the next call if the operation continues.
+    fn check(&mut self, response: &Bytes) -> Result<Option<Call>, String> {
         let wrong = || wrong_reply(response);
         match self {
-            Self::TxnSuccess => is_txn_success(response).then_some(None).ok_or_else(wrong),
+            Self::TxnSuccess => match decode(response) {
+                Some(TxnResponse { succeeded: true, responses }) if responses.len() == 2 => {
+                    Ok(None)
+                }
+                _ => Err(wrong()),
+            },
             Self::Records(request) => {
-                request.check(&key_values(response).ok_or_else(wrong)?).map(|()| None)
+                let RangeResponse { kvs } = decode(response).ok_or_else(wrong)?;
+                let pairs = Vec::from_iter(kvs.into_iter().map(|pair| (pair.key, pair.value)));
+                request.check(&pairs).map(|()| None)
             }
             Self::Bank(call) => call.advance(response),
         }
@@ -168,23 +159,17 @@ impl Grpc {
         Self { bank: Some(load), ..Self::new(Vec::new()) }
     }
 
-    /// Appends a call on the next stream.
-    fn send(&mut self, method: &str, message: &[u8], out: &mut Vec<u8>) {
-        let stream = self.next_stream;
+    /// Appends a call on the next stream. Its response is checked if it has an `expected` content.
+    fn send(&mut self, call: &Call, expected: Option<Expected>, out: &mut Vec<u8>) {
+        let (stream, (method, body)) = (self.next_stream, call.encode());
         self.next_stream += 2;
+        self.checked.extend(expected.map(|expected| (stream, expected, Vec::new())));
         frame(HEADERS, FLAG_END_HEADERS, stream, &request_headers(method), out);
-        let mut body = vec![0];
-        body.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        body.extend_from_slice(message);
         frame(DATA, FLAG_END_STREAM, stream, &body, out);
     }
 
-    /// Returns a `PutRequest`.
-    fn put(&self, key: &[u8]) -> Vec<u8> {
-        let mut message = Vec::with_capacity(key.len() + self.value.len() + 16);
-        bytes_field(1, key, &mut message);
-        bytes_field(2, &self.value, &mut message);
-        message
+    fn put(&self, key: &[u8]) -> PutRequest {
+        PutRequest { key: key.to_vec(), value: self.value.clone() }
     }
 
     /// Handles a frame, and returns the outcome of the operation that it ends, if any.
@@ -219,10 +204,9 @@ impl Grpc {
                 };
                 self.answered.swap_remove(place);
                 let Some((_, mut expected, response)) = call else { return Ok(Some(Ok(()))) };
-                match expected.check(&response) {
-                    Ok(Some(message)) => {
-                        self.checked.push((self.next_stream, expected, Vec::new()));
-                        self.send(TXN, &message, out);
+                match expected.check(&response.into()) {
+                    Ok(Some(call)) => {
+                        self.send(&call, Some(expected), out);
                         Ok(None)
                     }
                     outcome => Ok(Some(outcome.map(drop))),
@@ -302,88 +286,18 @@ fn short_text(text: &str, block: &mut Vec<u8>) {
     block.extend_from_slice(text.as_bytes());
 }
 
-/// Returns whether a framed `TxnResponse` has `succeeded` set, and two responses.
-fn is_txn_success(response: &[u8]) -> bool {
-    const SUCCEEDED: u8 = 2 << 3;
-    const RESPONSE: u8 = 3 << 3 | 2;
-    let (mut rest, mut succeeded, mut responses) =
-        (response.get(5..).unwrap_or_default(), false, 0);
-    // Without previous values, every field is shorter than 128 bytes.
-    while let [tag, value, tail @ ..] = rest {
-        succeeded |= (*tag, *value) == (SUCCEEDED, 1);
-        responses += usize::from(*tag == RESPONSE);
-        let length = if *tag == SUCCEEDED { 0 } else { usize::from(*value) };
-        let Some(tail) = tail.get(length..) else { return false };
-        rest = tail;
-    }
-    succeeded && responses == 2
-}
-
-/// Appends a `PutRequest` or a `RangeRequest`, and returns its method.
-fn encode_request(request: &Request, message: &mut Vec<u8>) -> &'static str {
-    const LIMIT: u8 = 3 << 3;
+fn record_call(request: &Request) -> Call {
     match request {
         Request::Put { key, value } => {
-            bytes_field(1, key, message);
-            bytes_field(2, value, message);
-            PUT
+            Call::Put(PutRequest { key: key.to_vec(), value: value.to_vec() })
         }
-        Request::Get { key } => {
-            bytes_field(1, key, message);
-            RANGE
-        }
-        Request::Scan { start, end, limit } => {
-            bytes_field(1, start, message);
-            bytes_field(2, end, message);
-            message.push(LIMIT);
-            varint(*limit, message);
-            RANGE
-        }
+        Request::Get { key } => Call::Range(RangeRequest::of_key(key)),
+        Request::Scan { start, end, limit } => Call::Range(RangeRequest {
+            key: start.to_vec(),
+            range_end: end.to_vec(),
+            limit: *limit as i64,
+        }),
     }
-}
-
-/// Returns the keys and values in a framed `RangeResponse` or `PutResponse`.
-fn key_values(response: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
-    let (mut rest, mut pairs) = (response.get(5..)?, Vec::new());
-    while let Some(mut pair) = take_bytes_field(2, &mut rest) {
-        pairs.push((take_bytes_field(1, &mut pair)?, take_bytes_field(5, &mut pair)?));
-    }
-    Some(pairs)
-}
-
-/// Skips to the next length-delimited field with this number. etcd's other fields are varints.
-fn take_bytes_field<'a>(number: usize, message: &mut &'a [u8]) -> Option<&'a [u8]> {
-    loop {
-        let (tag, length) = (take_varint(message)?, take_varint(message)?);
-        if tag & 7 == 2 {
-            let (bytes, rest) = message.split_at_checked(length)?;
-            *message = rest;
-            if tag >> 3 == number {
-                return Some(bytes);
-            }
-        }
-    }
-}
-
-fn take_varint(message: &mut &[u8]) -> Option<usize> {
-    let (bytes, rest) = message.split_at(1 + message.iter().position(|byte| *byte < 0x80)?);
-    *message = rest;
-    Some(bytes.iter().rfold(0, |number, byte| number << 7 | usize::from(byte & 0x7f)))
-}
-
-/// Appends a length-delimited protobuf field.
-fn bytes_field(number: u8, bytes: &[u8], message: &mut Vec<u8>) {
-    message.push(number << 3 | 2);
-    varint(bytes.len(), message);
-    message.extend_from_slice(bytes);
-}
-
-fn varint(mut number: usize, message: &mut Vec<u8>) {
-    while number >= 0x80 {
-        message.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    message.push(number as u8);
 }
 
 #[cfg(test)]
@@ -436,14 +350,6 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_are_found_among_other_fields() {
-        let (header, count) = (b"\0\0\0\0\x1c\x0a\x02\x18\x07", b"\x20\x02");
-        let pair = b"\x12\x09\x0a\x01k\x10\xac\x02\x2a\x01v";
-        let response = [&header[..], pair, pair, count].concat();
-        assert_eq!(key_values(&response).unwrap(), [(&b"k"[..], &b"v"[..]); 2]);
-    }
-
-    #[test]
     fn pings_and_settings_are_acknowledged() {
         let (mut bytes, mut out) = (Vec::new(), Vec::new());
         frame(SETTINGS, 0, 0, &[], &mut bytes);
@@ -451,12 +357,5 @@ mod tests {
         Grpc::new(Vec::new()).decode(&bytes, &mut out).unwrap();
         assert_eq!(out.len(), 2 * FRAME_HEADER_BYTES + 8);
         assert_eq!((out[3], out[4]), (SETTINGS, FLAG_ACK));
-    }
-
-    #[test]
-    fn long_fields_have_long_lengths() {
-        let mut message = Vec::new();
-        bytes_field(2, &[7; 300], &mut message);
-        assert_eq!(message[..3], [0x12, 0xac, 0x02]);
     }
 }

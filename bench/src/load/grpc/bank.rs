@@ -5,18 +5,14 @@
 
 use std::sync::Arc;
 
-use super::{
-    PUT, RANGE, TXN, bytes_field, key_values, take_bytes_field, take_varint, varint, wrong_reply,
-};
-use crate::load::bank::{BankLoad, BankOp, BankRequest};
+use prost::bytes::Bytes;
 
-/// Field numbers of `TxnRequest`.
-const COMPARE: u8 = 1;
-const SUCCESS: u8 = 2;
-const FAILURE: u8 = 3;
-/// Field numbers of `RequestOp`.
-const REQUEST_RANGE: u8 = 1;
-const REQUEST_PUT: u8 = 2;
+use super::messages::{
+    Call, Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    decode,
+};
+use super::wrong_reply;
+use crate::load::bank::{BankLoad, BankOp, BankRequest};
 
 /// A request in flight.
 #[derive(Debug)]
@@ -30,7 +26,7 @@ pub(super) struct BankCall {
 /// An account as a Txn has read it.
 struct Account {
     balance: u64,
-    mod_revision: usize,
+    mod_revision: i64,
 }
 
 impl BankCall {
@@ -38,22 +34,16 @@ impl BankCall {
         Self { load: Arc::clone(load), request: load.next_request(accounts), attempts: 0 }
     }
 
-    /// Appends the message of the first call, and returns its method.
-    pub(super) fn start(&self, message: &mut Vec<u8>) -> &'static str {
+    /// Returns the first call.
+    pub(super) fn start(&self) -> Call {
         match self.request.op {
-            BankOp::Open => {
-                message.extend(put(&self.request.accounts[0], self.request.amount));
-                PUT
-            }
+            BankOp::Open => Call::Put(put(&self.request.accounts[0], self.request.amount)),
+            // A zero byte as both key and range end selects all keys.
             BankOp::Total => {
-                // A zero byte as both key and range end selects all keys.
-                bytes_field(1, &[0], message);
-                bytes_field(2, &[0], message);
-                RANGE
+                Call::Range(RangeRequest { key: vec![0], range_end: vec![0], limit: 0 })
             }
             BankOp::Transfer | BankOp::Increment => {
-                self.append_reads(SUCCESS, message);
-                TXN
+                Call::Txn(TxnRequest::unconditional(self.reads()))
             }
             BankOp::TransferByCommands | BankOp::TransferWithDeposit => {
                 unreachable!("etcd has no commands")
@@ -61,116 +51,77 @@ impl BankCall {
         }
     }
 
-    /// Handles a framed response. Returns the next `TxnRequest`, or `None` if the request is done.
-    pub(super) fn advance(&mut self, response: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    /// Handles a framed response. Returns the next call, or `None` if the request is done.
+    pub(super) fn advance(&mut self, response: &Bytes) -> Result<Option<Call>, String> {
         let wrong = || wrong_reply(response);
         let result = match self.request.op {
             BankOp::Open => 1,
             BankOp::Total => total(response).ok_or_else(wrong)?,
-            _ if self.attempts > 0 && has_succeeded(response) => self.attempts,
-            _ => {
-                let accounts = accounts(response);
-                let accounts = accounts.filter(|it| it.len() == self.request.accounts.len());
-                self.attempts += 1;
-                return self.conditional_write(&accounts.ok_or_else(wrong)?).map(Some);
-            }
+            _ => match decode(response).ok_or_else(wrong)? {
+                TxnResponse { succeeded: true, .. } if self.attempts > 0 => self.attempts,
+                txn => {
+                    let accounts = accounts(&txn);
+                    let accounts = accounts.filter(|it| it.len() == self.request.accounts.len());
+                    self.attempts += 1;
+                    return self.conditional_write(&accounts.ok_or_else(wrong)?).map(Some);
+                }
+            },
         };
         self.load.record(result);
         Ok(None)
     }
 
-    fn conditional_write(&self, accounts: &[Account]) -> Result<Vec<u8>, String> {
-        const TARGET_MOD: [u8; 2] = [2 << 3, 2];
-        const MOD_REVISION: u8 = 6 << 3;
+    fn conditional_write(&self, accounts: &[Account]) -> Result<Call, String> {
         let balances = Vec::from_iter(accounts.iter().map(|account| account.balance));
         let balances = self.request.new_balances(&balances).ok_or("insufficient funds")?;
-        let mut message = Vec::new();
+        let mut txn = TxnRequest { failure: self.reads(), ..TxnRequest::default() };
         for ((key, account), balance) in self.request.accounts.iter().zip(accounts).zip(balances) {
-            let mut compare = TARGET_MOD.to_vec();
-            bytes_field(3, key, &mut compare);
-            compare.push(MOD_REVISION);
-            varint(account.mod_revision, &mut compare);
-            bytes_field(COMPARE, &compare, &mut message);
-            bytes_field(SUCCESS, &field(REQUEST_PUT, &put(key, balance)), &mut message);
+            txn.compare.push(Compare::has_mod_revision(key, account.mod_revision));
+            txn.success.push(RequestOp::put(put(key, balance)));
         }
-        self.append_reads(FAILURE, &mut message);
-        Ok(message)
+        Ok(Call::Txn(txn))
     }
 
-    /// Appends a read of each account to one branch of a `TxnRequest`.
-    fn append_reads(&self, branch: u8, message: &mut Vec<u8>) {
-        for key in &self.request.accounts {
-            bytes_field(branch, &field(REQUEST_RANGE, &field(1, key)), message);
-        }
+    /// Returns a read of each account.
+    fn reads(&self) -> Vec<RequestOp> {
+        self.request.accounts.iter().map(|key| RequestOp::get(key)).collect()
     }
 }
 
-/// Returns a message with one length-delimited field.
-fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
-    let mut message = Vec::new();
-    bytes_field(number, bytes, &mut message);
-    message
+fn put(key: &[u8], balance: u64) -> PutRequest {
+    PutRequest { key: key.to_vec(), value: balance.to_string().into_bytes() }
 }
 
-/// Returns a `PutRequest`.
-fn put(key: &[u8], balance: u64) -> Vec<u8> {
-    let mut message = field(1, key);
-    bytes_field(2, balance.to_string().as_bytes(), &mut message);
-    message
-}
-
-/// Returns whether the comparisons of a framed `TxnResponse` have held.
-fn has_succeeded(response: &[u8]) -> bool {
-    response.get(5..).and_then(|message| varint_field(2, message)) == Some(1)
-}
-
-/// Returns the accounts that a framed `TxnResponse` has read.
-fn accounts(response: &[u8]) -> Option<Vec<Account>> {
-    let (mut rest, mut accounts) = (response.get(5..)?, Vec::new());
-    while let Some(mut response_op) = take_bytes_field(3, &mut rest) {
-        let mut range = take_bytes_field(1, &mut response_op)?;
-        let mut pair = take_bytes_field(2, &mut range)?;
-        let mod_revision = varint_field(3, pair)?;
-        accounts.push(Account { balance: balance(take_bytes_field(5, &mut pair)?)?, mod_revision });
-    }
-    Some(accounts)
+/// Returns the accounts that a Txn has read.
+fn accounts(txn: &TxnResponse) -> Option<Vec<Account>> {
+    let account = |range: &RangeResponse| {
+        let pair = range.kvs.first()?;
+        Some(Account { balance: balance(&pair.value)?, mod_revision: pair.mod_revision })
+    };
+    txn.responses.iter().map(|op| account(op.response_range.as_ref()?)).collect()
 }
 
 /// Returns the sum of the balances in a framed `RangeResponse`.
-fn total(response: &[u8]) -> Option<u64> {
-    key_values(response)?.into_iter().map(|(_, value)| balance(value)).sum()
+fn total(response: &Bytes) -> Option<u64> {
+    decode::<RangeResponse>(response)?.kvs.iter().map(|pair| balance(&pair.value)).sum()
 }
 
 fn balance(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }
 
-/// Returns the first varint field with this number.
-fn varint_field(number: usize, mut message: &[u8]) -> Option<usize> {
-    loop {
-        let (tag, value) = (take_varint(&mut message)?, take_varint(&mut message)?);
-        if tag == number << 3 {
-            return Some(value);
-        }
-        if tag & 7 == 2 {
-            message = message.get(value..)?;
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::messages::{KeyValue, ResponseOp, framed};
     use super::*;
 
     /// Returns a framed `TxnResponse` that has read these balances at one revision.
-    fn response(succeeded: bool, revision: u8, balances: &[&str]) -> Vec<u8> {
-        let mut response = vec![0; 5];
-        response.extend(succeeded.then_some([2 << 3, 1]).into_iter().flatten());
-        for balance in balances {
-            let pair = [field(1, b"k"), vec![3 << 3, revision], field(5, balance.as_bytes())];
-            bytes_field(3, &field(1, &field(2, &pair.concat())), &mut response);
-        }
-        response
+    fn response(succeeded: bool, mod_revision: i64, balances: &[&'static str]) -> Bytes {
+        let read = |&balance: &&'static str| {
+            let kvs = vec![KeyValue { key: "k".into(), mod_revision, value: balance.into() }];
+            ResponseOp { response_range: Some(RangeResponse { kvs }) }
+        };
+        framed(&TxnResponse { succeeded, responses: balances.iter().map(read).collect() }).into()
     }
 
     #[test]
@@ -179,9 +130,12 @@ mod tests {
         let mut call = BankCall::new(&load, &[b"a", b"b"]);
         call.advance(&response(true, 7, &["10", "20"])).unwrap().unwrap();
         let retry = call.advance(&response(false, 9, &["5", "30"])).unwrap().unwrap();
-        for part in [put(b"a", 4), put(b"b", 31), vec![b'a', 6 << 3, 9]] {
-            assert!(retry.windows(part.len()).any(|window| window == part), "{part:?}");
-        }
+        let expected = TxnRequest {
+            compare: vec![Compare::has_mod_revision(b"a", 9), Compare::has_mod_revision(b"b", 9)],
+            success: vec![RequestOp::put(put(b"a", 4)), RequestOp::put(put(b"b", 31))],
+            failure: vec![RequestOp::get(b"a"), RequestOp::get(b"b")],
+        };
+        assert_eq!(retry, Call::Txn(expected));
         assert_eq!(call.advance(&response(true, 0, &[])), Ok(None));
         assert_eq!((load.completed(), load.result_sum()), (1, 2));
     }
