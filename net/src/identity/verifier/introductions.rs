@@ -16,7 +16,7 @@ impl Verifier {
     /// Returns the address in the credentials of an unlisted member, if they are an introduction.
     pub(super) fn introduction(&self, theirs: &Credentials) -> Option<SocketAddr> {
         let is_proven = theirs.channel == Channel::Authenticated
-            || self.has_plant(IdentityPlant::IntroductionNotProven);
+            || self.has_plant(IdentityPlant::IntroductionInPlaintext);
         let is_unlisted_member =
             theirs.remembers() && theirs.uuid().is_some() && !self.members.contains(&theirs.node);
         theirs.peer_addr.filter(|_| is_proven && is_unlisted_member)

@@ -49,7 +49,8 @@ impl Verifier {
             PlaintextPolicy::UntilAuthenticated => {
                 (self.members.contains(&node) || it.learners.contains(&node))
                     && self.history.seen(node) > 0
-                    && (!it.seen.contains(node) || self.has_plant(IdentityPlant::RecordIgnored))
+                    && (!it.seen.contains(node)
+                        || self.has_plant(IdentityPlant::PlaintextAfterSecret))
             }
             PlaintextPolicy::Anyone => true,
         })
@@ -91,13 +92,13 @@ impl Verifier {
     pub(super) fn check_channel(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
         if !self.distrusts(theirs.channel) {
             Ok(())
-        } else if theirs.authenticates && !self.has_plant(IdentityPlant::SecretIgnored) {
+        } else if theirs.authenticates && !self.has_plant(IdentityPlant::PlaintextDespiteSecret) {
             // The dialer has tried TLS while the other node was down, and will try it again.
             Err(HandshakeError::Pending)
         } else if !self.admits_plaintext(theirs.node) {
             Err(HandshakeError::Unauthenticated)
         } else if self.status_of(theirs.seen) != RunStatus::Listed
-            && !self.has_plant(IdentityPlant::MemoryNotChecked)
+            && !self.has_plant(IdentityPlant::PlaintextWithoutMemory)
         {
             Err(HandshakeError::UnprovenPlaintext)
         } else {
@@ -110,7 +111,7 @@ impl Verifier {
     fn is_in_place(&self, theirs: &Credentials) -> bool {
         let answer = self.peers.get(&theirs.node).and_then(|peer| peer.answer.as_ref());
         answer.is_some_and(|answer| answer.incarnation == theirs.incarnation)
-            || self.has_plant(IdentityPlant::AddressNotChecked)
+            || self.has_plant(IdentityPlant::PlaintextFromElsewhere)
     }
 
     /// Polls a caller in plaintext, to find it at its address or to see it with the secret.

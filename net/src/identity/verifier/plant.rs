@@ -5,17 +5,18 @@ use super::Verifier;
 
 /// A rule that is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "plant-names", derive(clap::ValueEnum))]
 pub enum IdentityPlant {
     /// A peer in plaintext need not remember this node.
-    MemoryNotChecked,
+    PlaintextWithoutMemory,
     /// A peer in plaintext need not answer at its address.
-    AddressNotChecked,
+    PlaintextFromElsewhere,
     /// A peer that has the secret may connect without it.
-    SecretIgnored,
+    PlaintextDespiteSecret,
     /// A peer that has been seen with the secret is still admitted.
-    RecordIgnored,
+    PlaintextAfterSecret,
     /// An unlisted caller may introduce itself in plaintext.
-    IntroductionNotProven,
+    IntroductionInPlaintext,
     /// A founder joins an unlisted member with its initial replicas.
     InitialReplicasKept,
 }
