@@ -4,7 +4,7 @@
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[cfg_attr(feature = "plant-names", derive(clap::ValueEnum))]
 #[cfg_attr(not(feature = "planted-bugs"), expect(unreachable_pub))]
 pub enum Plant {
     /// A participant releases its locks after a timeout.
@@ -115,12 +115,6 @@ pub enum Plant {
     ExportNotSynced,
     /// A read on the shard's thread overtakes the entries that are queued for its state machine.
     ImmediateReadOvertakes,
-}
-
-/// Enables one bug, or none, on the calling thread.
-#[cfg(feature = "planted-bugs")]
-pub fn set(plant: Option<Plant>) {
-    crate::plant_switch::set(plant);
 }
 
 impl Plant {

@@ -2,13 +2,10 @@
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
-#[cfg(feature = "planted-bugs")]
-pub use autopilot::plant::AutopilotPlant;
 use engine::plant_switch;
 
 /// A deliberate bug in handoffs or transactions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Plant {
     /// Only the connection checks ownership: a group still serves the slots that it released.
     OwnershipNotChecked,
@@ -40,16 +37,8 @@ pub enum Plant {
     AbsentKeyNotLocked,
     /// A key that a transaction only watches is not locked.
     WatchedKeyNotLocked,
-    /// A participant releases its locks after a timeout.
-    ParticipantTimesOut,
-    /// A timeout aborts a committed transaction.
-    AbortAfterCommit,
-    /// A snapshot does not restore the locks.
-    LocksNotRestored,
     /// A watched key expires between its check and the commit.
     LockedKeyExpires,
-    /// A waiting transaction keeps its locks in higher groups, so transactions can deadlock.
-    WaitsWithLaterLocks,
     /// A read of several groups is not validated by a second round.
     SecondReadSkipped,
     /// The second round of a read compares only values.
@@ -76,19 +65,12 @@ pub enum Plant {
     FencedDelegateRuns,
     /// The answers in a vote ignore the transaction's earlier steps.
     VoteDiffersFromCommit,
-    /// An early lock that arrives after its transaction has ended is never released.
-    LateLockKept,
-    /// A staged write takes effect before its last part.
-    PartialCommandApplied,
-    /// A snapshot does not restore the parts of a write.
-    PartsNotRestored,
     /// A slot table keeps its cached digest after a change.
     StaleTableDigest,
 }
 
 /// A deliberate bug that the simulator's collection workload must detect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum CollectionPlant {
     /// A change to a page is not reported to the handoff.
     PageNotTracked,
@@ -105,8 +87,7 @@ pub enum CollectionPlant {
 }
 
 /// A deliberate bug that the simulator's script workload must detect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ScriptPlant {
     /// The leader keeps its speculative changes.
     RollbackSkipped,
@@ -124,7 +105,6 @@ pub enum ScriptPlant {
     AlwaysInPlace,
     /// A script loses its locks after a conflict, so that other clients can starve it. Only the
     /// check of progress on hot keys finds it, which the command line does not run.
-    #[value(skip)]
     LocksNotKept,
 }
 
@@ -197,23 +177,6 @@ macro_rules! impl_is_enabled {
 
 impl_is_enabled!(Plant, CollectionPlant, ScriptPlant, PubSubPlant, UserPlant, SentinelPlant);
 
-/// Enables one bug, or none, on the calling thread.
-#[cfg(feature = "planted-bugs")]
-pub fn set(plant: Option<Plant>) {
-    use engine::plant::Plant as InEngine;
-    plant_switch::set(plant);
-    plant_switch::set(match plant {
-        Some(Plant::ParticipantTimesOut) => Some(InEngine::ParticipantTimesOut),
-        Some(Plant::AbortAfterCommit) => Some(InEngine::AbortAfterCommit),
-        Some(Plant::LocksNotRestored) => Some(InEngine::LocksNotRestored),
-        Some(Plant::WaitsWithLaterLocks) => Some(InEngine::WaitsWithLaterLocks),
-        Some(Plant::LateLockKept) => Some(InEngine::LateLockKept),
-        Some(Plant::PartialCommandApplied) => Some(InEngine::PartialCommandApplied),
-        Some(Plant::PartsNotRestored) => Some(InEngine::PartsNotRestored),
-        _ => None,
-    });
-}
-
 #[cfg(feature = "planted-bugs")]
 thread_local! {
     static HAS_SHORT_STEPS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
@@ -229,26 +192,4 @@ pub fn set_short_steps(is_enabled: bool) {
 #[cfg(feature = "planted-bugs")]
 pub(crate) fn has_short_steps() -> bool {
     HAS_SHORT_STEPS.get()
-}
-
-/// Enables one bug in the autopilot, or none, on the calling thread.
-#[cfg(feature = "planted-bugs")]
-pub fn set_autopilot(plant: Option<AutopilotPlant>) {
-    plant_switch::set(plant);
-}
-
-#[cfg(feature = "planted-bugs")]
-impl CollectionPlant {
-    /// Enables one bug, or none, on the calling thread.
-    pub fn set(plant: Option<Self>) {
-        plant_switch::set(plant);
-    }
-}
-
-#[cfg(feature = "planted-bugs")]
-impl ScriptPlant {
-    /// Enables one bug, or none, on the calling thread.
-    pub fn set(plant: Option<Self>) {
-        plant_switch::set(plant);
-    }
 }

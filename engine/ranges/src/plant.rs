@@ -4,7 +4,7 @@
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[cfg_attr(feature = "plant-names", derive(clap::ValueEnum))]
 #[cfg_attr(not(feature = "planted-bugs"), expect(unreachable_pub))]
 pub enum Plant {
     /// A repeated batch is applied again.
@@ -111,12 +111,6 @@ pub enum Plant {
     StaleEndsDoubt,
     /// A remote client reports the failure of a repetition, although the first attempt is in doubt.
     FailureEndsDoubt,
-}
-
-/// Enables one bug, or none, on the calling thread.
-#[cfg(feature = "planted-bugs")]
-pub fn set(plant: Option<Plant>) {
-    engine::plant_switch::set(plant);
 }
 
 impl Plant {

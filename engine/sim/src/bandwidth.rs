@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::counts::counts;
 use crate::faults::Plan;
 use crate::node::Host;
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Options, Scenario};
@@ -36,20 +37,6 @@ const SATURATED_FROM: Nanos = 4000 * NANOS_PER_MS;
 /// About twice the longest election timeout.
 const SATURATED_MS: u64 = 3000;
 const USED_PERCENT_MIN: u64 = 60;
-
-/// A deliberate bug in the use of a link's bandwidth.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
-#[non_exhaustive]
-pub enum BandwidthPlant {
-    /// Peer connections send as much as the network accepts.
-    NoFlowControl,
-}
-
-impl BandwidthPlant {
-    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
-    pub const SEEDS: u64 = 10;
-}
 
 counts! {
     /// How often each path of flow control was taken. Displays as one line.
@@ -77,7 +64,7 @@ pub(crate) enum BandwidthEvent {
 #[derive(Debug)]
 pub(crate) struct Bandwidth {
     pub(crate) counts: BandwidthCounts,
-    plant: Option<BandwidthPlant>,
+    plant: Option<Plant>,
     is_calm: bool,
     /// The size from which a reply is large.
     reply_bytes_min: usize,
@@ -95,11 +82,12 @@ impl Bandwidth {
         plan: &mut Plan,
         rng: &mut Rng,
     ) -> Option<Self> {
-        if !scenario.bandwidth && scenario.bandwidth_plant.is_none() {
+        if !scenario.bandwidth {
             return None;
         }
-        let Options { members, beyond, dies_at, plant, .. } = scenario.options;
-        let wants_faults = members || beyond || dies_at.is_some() || plant.is_some();
+        let Options { members, beyond, dies_at, .. } = scenario.options;
+        let has_other_bug = scenario.plant().is_some_and(|plant| plant != Plant::NoFlowControl);
+        let wants_faults = members || beyond || dies_at.is_some() || has_other_bug;
         let has_workload = has_others || plan.has_forwarding() || scenario.is_on_disk();
         let is_calm = !wants_faults && !has_workload;
         if is_calm {
@@ -114,7 +102,7 @@ impl Bandwidth {
             if plan.faults.is_empty() { usize::MAX } else { [0, 0, 100, 5000][rng.index(4)] };
         Some(Self {
             counts: BandwidthCounts::default(),
-            plant: scenario.bandwidth_plant,
+            plant: scenario.plant(),
             is_calm,
             reply_bytes_min: [1, 1, 16, 1000][rng.index(4)],
             waiting_bytes_max,
@@ -123,7 +111,7 @@ impl Bandwidth {
     }
 
     pub(crate) fn has_flow_control(&self) -> bool {
-        self.plant != Some(BandwidthPlant::NoFlowControl)
+        self.plant != Some(Plant::NoFlowControl)
     }
 
     /// Call it when a connection has been established.

@@ -99,8 +99,8 @@ impl Cluster {
         let repair = Repair::new(scenario, &mut plan, &mut rng);
         let splits = Splits::new(scenario, repair.loses_disks(), &mut plan, &mut rng);
         let strangers = Strangers::new(scenario, &plan, &mut rng);
-        let cores = (scenario.cores || scenario.cores_plant.is_some())
-            .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
+        let cores =
+            scenario.cores.then(|| Cores::new(&mut plan, scenario.plant(), Rng::new(rng.next())));
         let stalls = Stalls::new(scenario, &mut plan, &mut rng);
         let has_others = degraded.is_some()
             || repair.loses_disks()
@@ -119,7 +119,7 @@ impl Cluster {
             let node = Node::new(place % plan.nodes, place / plan.nodes, &mut rng);
             nodes.push(Node { rate, wall_skew_ms, ..node });
         }
-        if options.plant == Some(Plant::NewestSnapshotOnly) {
+        if scenario.plant() == Some(Plant::NewestSnapshotOnly) {
             nodes.iter().for_each(|node| node.store.borrow_mut().newest_only = true);
         }
         let kv = KeyValue::new(&plan, &mut rng);
@@ -127,14 +127,14 @@ impl Cluster {
             seed,
             now: 0,
             until: options.until,
-            plant: options.plant,
+            plant: scenario.plant(),
             queue: Queue::default(),
             network,
             nodes,
             kv,
             cores,
             has_short_turns: scenario.short_turns,
-            has_follower_reads: scenario.has_follower_reads(),
+            has_follower_reads: scenario.follower_reads,
             is_on_disk: scenario.is_on_disk() && plan.reshard.is_none() || splits.is_on_disk(),
             leases: Leases::new(scenario),
             lifecycle: Lifecycle::new(plan.groups),
@@ -276,7 +276,7 @@ impl Cluster {
         true
     }
 
-    /// Counts a crash point of `sim deaths`: a WAL operation was submitted, has completed, or was
+    /// Counts a crash point of `--dies-at`: a WAL operation was submitted, has completed, or was
     /// acknowledged to peers. Crashes the node at the selected one, and returns whether it did.
     pub(crate) fn crashes_at_wal_op(&mut self, place: usize) -> bool {
         if self.dies_at.is_none() || self.healed.is_some() {

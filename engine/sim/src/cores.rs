@@ -19,6 +19,7 @@ use crate::disk::Disk;
 use crate::faults::Plan;
 use crate::node::Node;
 use crate::oracle::CheckResult;
+use crate::plant::Plant;
 use crate::rng::Rng;
 use crate::snapshots::SnapshotStore;
 
@@ -33,27 +34,6 @@ pub(crate) const INVARIANTS: &[&str] = &[
 const SHARDS_MAX: usize = 4;
 /// Crashes are placed among this many steps, which is a few more than most changes have.
 const STEPS: u64 = 30;
-/// The seed budget: a seed in `0..CORES_PLANT_SEEDS` must detect each [`CoresPlant`].
-pub const CORES_PLANT_SEEDS: u64 = 20;
-
-/// A deliberate bug in the handling of shard counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
-#[non_exhaustive]
-pub enum CoresPlant {
-    /// The rewrite of the WALs drops votes.
-    RewriteLosesVote,
-    /// The rewrite of the WALs drops tombstones.
-    RewriteLosesTombstone,
-    /// The rewrite of the WALs drops the marks of replicas.
-    RewriteLosesMark,
-    /// The new count is committed before the new WALs are synced.
-    CommitBeforeSync,
-    /// A coalesced heartbeat is credited to another connection of its node.
-    BeatOnOtherConnection,
-    /// A peer's former shard count is kept after it restarts with another.
-    FormerCountKept,
-}
 
 /// How often shard counts were changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,14 +63,14 @@ impl fmt::Display for CoresCounts {
 
 /// The state of this scenario.
 pub(crate) struct Cores {
-    plant: Option<CoresPlant>,
+    plant: Option<Plant>,
     rng: Rng,
     pub(crate) counts: CoresCounts,
 }
 
 impl Cores {
     /// Gives each node of `plan` its own count.
-    pub(crate) fn new(plan: &mut Plan, plant: Option<CoresPlant>, mut rng: Rng) -> Self {
+    pub(crate) fn new(plan: &mut Plan, plant: Option<Plant>, mut rng: Rng) -> Self {
         plan.shards = SHARDS_MAX;
         plan.shard_counts = (0..plan.nodes).map(|_| 1 + rng.index(SHARDS_MAX)).collect();
         if !plan.has_forwarding() {
@@ -165,7 +145,7 @@ impl Cluster {
         (0..self.nodes.len()).filter(|place| self.plan.uses(&self.nodes[*place])).collect()
     }
 
-    pub(crate) fn has_cores_plant(&self, plant: CoresPlant) -> bool {
+    pub(crate) fn has_cores_plant(&self, plant: Plant) -> bool {
         self.cores.as_ref().is_some_and(|cores| cores.plant == Some(plant))
     }
 

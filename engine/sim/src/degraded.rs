@@ -14,6 +14,7 @@ use raft_core::{GroupId, Term};
 use crate::cluster::Cluster;
 use crate::faults::Plan;
 use crate::node::Host;
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Scenario};
@@ -38,36 +39,6 @@ const HEALED_AT: Nanos = SETTLED_AT + 9 * SECOND;
 const ROUND: Nanos = 2 * SECOND;
 /// The elections per group that leader balancing may still cause after [`SETTLED_AT`].
 const LATE_ELECTIONS_MAX: u64 = 2;
-
-/// A deliberate bug in the handling of lasting faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
-#[non_exhaustive]
-pub enum DegradedPlant {
-    /// The balancer gives leaders to a shard with a higher penalty, which returns them.
-    FlappingBalancer,
-    /// No connection goes through a relay.
-    NoRelays,
-    /// Lost segments are not counted.
-    LossNotMeasured,
-    /// The bitmap of relay targets in a health report is off by one.
-    RelayBitmapShifted,
-    /// A change of the node table is never sent to a peer whose queue was full.
-    RefusedNodeChangeLost,
-}
-
-impl DegradedPlant {
-    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
-    pub const SEEDS: u64 = 100;
-
-    pub(crate) fn in_engine(self) -> Option<engine::plant::Plant> {
-        match self {
-            Self::FlappingBalancer => Some(engine::plant::Plant::FlappingBalancer),
-            Self::RefusedNodeChangeLost => Some(engine::plant::Plant::RefusedNodeChangeLost),
-            Self::NoRelays | Self::LossNotMeasured | Self::RelayBitmapShifted => None,
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LastingFault {
@@ -97,7 +68,7 @@ pub(crate) struct Probe {
 /// The state of the scenario.
 #[derive(Debug)]
 pub(crate) struct Degraded {
-    plant: Option<DegradedPlant>,
+    plant: Option<Plant>,
     fault: Option<LastingFault>,
     /// The probes of this round that have not succeeded, each with its state.
     unserved: BTreeMap<Probe, String>,
@@ -110,7 +81,7 @@ impl Degraded {
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Option<Self> {
         use LastingFault::{AllDisksSlow, CutLinks, HungDisk, PacketLoss, SlowDisk};
 
-        if !scenario.degraded && scenario.degraded_plant.is_none() {
+        if !scenario.degraded {
             return None;
         }
         let has_others = scenario.repair || scenario.cores || scenario.stalls;
@@ -130,7 +101,7 @@ impl Degraded {
             others.get(rng.index(10)).copied().unwrap_or(CutLinks)
         });
         let (unserved, terms) = Default::default();
-        Some(Self { plant: scenario.degraded_plant, fault, unserved, terms })
+        Some(Self { plant: scenario.plant(), fault, unserved, terms })
     }
 }
 
@@ -168,17 +139,17 @@ impl Cluster {
             host.shard.monitor().disk().cancel();
         }
         let mut segments = host.links.segments(&self.network);
-        segments.retain(|_, _| plant != Some(DegradedPlant::LossNotMeasured));
+        segments.retain(|_, _| plant != Some(Plant::LossNotMeasured));
         let reports = host
             .with_shard(|shard, io| shard.check_health(now, |id| segments.get(&id).copied(), io));
         for (id, mut report) in reports {
-            let is_planted = plant == Some(DegradedPlant::RelayBitmapShifted);
+            let is_planted = plant == Some(Plant::RelayBitmapShifted);
             if let Some(bitmap) = report.last_chunk_mut().filter(|_| is_planted) {
                 *bitmap = (u64::from_le_bytes(*bitmap) >> 1).to_le_bytes();
             }
             host.links.push_report(id, report);
         }
-        if plant != Some(DegradedPlant::NoRelays) {
+        if plant != Some(Plant::NoRelays) {
             let closed = host.links.check_paths(host.shard.monitor(), clock, &mut self.wire());
             closed.into_iter().for_each(|peer| host.link_down(peer));
         }

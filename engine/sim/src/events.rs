@@ -8,7 +8,6 @@ use engine::{GroupId, Outcome, shard_of};
 use crate::bandwidth::Bandwidth;
 use crate::boot::SharedNode;
 use crate::cluster::Cluster;
-use crate::cores::CoresPlant;
 use crate::disk::{PendingWrite, Stage};
 use crate::faults::Step;
 use crate::messaging::is_messaging;
@@ -263,7 +262,7 @@ impl Cluster {
 
     fn start_shard(&mut self, place: usize) -> Result<(), String> {
         let (now, plan, plant) = (self.now, self.plan.of_node(place), self.plant);
-        let keeps_counts = self.has_cores_plant(CoresPlant::FormerCountKept);
+        let keeps_counts = self.has_cores_plant(Plant::FormerCountKept);
         let node = &mut self.nodes[place];
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
         self.oracle.record_restart(node.node, |group| ours(&group), &node.store.borrow());

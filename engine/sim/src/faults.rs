@@ -5,7 +5,6 @@ use wal::SyncMethod;
 
 use crate::leases::LeaseSetting;
 use crate::messaging::MessagingPlan;
-use crate::plant::Plant;
 use crate::reshard::ReshardPlan;
 use crate::rng::Rng;
 use crate::service::ServicePlan;
@@ -69,7 +68,7 @@ pub enum Fault {
 }
 
 /// All kinds of faults.
-pub const FAULTS: [Fault; 26] = [
+pub(crate) const FAULTS: [Fault; 26] = [
     Fault::Kill,
     Fault::Power,
     Fault::KillAtStep,
@@ -114,7 +113,7 @@ pub(crate) enum ActiveFault {
     Clock { node: usize, skew_ms: u64 },
 }
 
-/// The length of the fault phase in `sim deaths`.
+/// The length of the fault phase with `--dies-at`.
 const SWEEP_DURATION: Nanos = 300 * NANOS_PER_MS;
 
 /// A point at which a node can crash.
@@ -261,7 +260,7 @@ impl Plan {
             pause_ms: [200, 600, 1500, 4000][rng.index(4)],
             faults_for: rng.between(8, 20) * 1000 * NANOS_PER_MS,
             recovery_ms: 8000,
-            leases: options.leases || options.plant == Some(Plant::LeaseOutlivesStall),
+            leases: options.leases,
             lease_settings: Vec::new(),
             segment_bytes: 64 << 10 << rng.below(3),
             batch_bytes_max: 4096 << rng.below(6),

@@ -4,14 +4,12 @@
 //! `--leases` add the compound faults of `episodes`, which `key_value::probes` checks.
 
 mod episodes;
-mod plant;
 
 use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 
 pub(crate) use self::episodes::LeaseEvent;
-pub use self::plant::LeasePlant;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
 use crate::node::Node;
@@ -45,7 +43,7 @@ pub(crate) struct Leases {
     is_requested: bool,
     /// The checks of the autopilot and of strangers assume nearly equal clock rates.
     allows_drift: bool,
-    plant: Option<LeasePlant>,
+    plant: Option<Plant>,
     /// The nodes that have turned leases off, and when their last promises end.
     delayed_starts: BTreeMap<usize, Nanos>,
     /// The local reads of the processes that have ended.
@@ -55,11 +53,10 @@ pub(crate) struct Leases {
 impl Leases {
     pub(crate) fn new(scenario: Scenario) -> Self {
         let options = scenario.options;
-        let has_autopilot = scenario.autopilot || scenario.autopilot_plant.is_some();
         Self {
-            is_requested: options.leases || options.plant == Some(Plant::LeaseOutlivesStall),
-            allows_drift: !has_autopilot && !scenario.has_strangers(),
-            plant: scenario.lease_plant,
+            is_requested: options.leases,
+            allows_drift: !scenario.autopilot && !scenario.strangers,
+            plant: scenario.plant(),
             delayed_starts: BTreeMap::new(),
             earlier_reads: 0,
         }
@@ -156,7 +153,7 @@ impl Cluster {
 
     /// For a planted bug: whether this turn follows a pause, but uses the time from before it.
     pub(crate) fn has_outdated_clock(&self, place: usize) -> bool {
-        self.leases.plant == Some(LeasePlant::ClockBeforeSocket)
+        self.leases.plant == Some(Plant::ClockBeforeSocket)
             && self.nodes[place].paused_until == self.now
     }
 

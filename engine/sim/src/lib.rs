@@ -32,7 +32,7 @@
 //! among those of all nodes, and a *plant* is a deliberate bug that the checks must detect.
 //!
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
-//! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also
+//! `oracle.rs` (invariants) and `bug.rs` (planted bugs). See also
 //! `engine/docs/internals/TESTING.md`.
 
 #![allow(clippy::needless_doctest_main, reason = "the system tier runs the example as a function")]
@@ -45,6 +45,8 @@
 mod bandwidth;
 mod beyond;
 mod boot;
+#[cfg_attr(not(feature = "scenarios"), path = "disabled/bug.rs")]
+mod bug;
 mod calls;
 mod catalogue;
 mod cluster;
@@ -94,15 +96,11 @@ mod turn;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-pub use bandwidth::{BandwidthCounts, BandwidthPlant};
-pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
-pub use degraded::DegradedPlant;
-pub use faults::{FAULTS, Fault};
-pub use leases::LeasePlant;
-pub use messaging::{MessagingCounts, MessagingPlant};
-pub use on_disk::DiskPlant;
-pub use plant::Plant;
-pub use repair::{RepairCounts, RepairPlant};
+pub use bandwidth::BandwidthCounts;
+pub use cores::CoresCounts;
+pub use faults::Fault;
+pub use messaging::MessagingCounts;
+pub use repair::RepairCounts;
 #[cfg(feature = "scenarios")]
 #[doc(hidden)]
 pub use reshard::ManualCluster;
@@ -110,17 +108,13 @@ pub use reshard::ManualCluster;
 use scenario::Scenario;
 pub use scenario::ScenarioReport;
 pub use service::{Backup, ServiceCounts, Simulation, Task, World};
-pub use splits::{SplitCounts, SplitPlant};
-pub use stalls::StallPlant;
-pub use strangers::{StrangerCounts, StrangerPlant};
+pub use splits::SplitCounts;
+pub use strangers::StrangerCounts;
 #[cfg(feature = "scenarios")]
 pub use {
-    range_workload::RangePlant,
-    reshard::{
-        AUTOPILOT_PLANT_SEEDS, AutopilotPlant, COLLECTION_PLANT_SEEDS, CollectionCounts,
-        CollectionPlant, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, ReshardPlant, ScriptPlant,
-        TRANSACTION_PLANT_SEEDS, TransactionCounts, TransactionPlant,
-    },
+    bug::Bug,
+    plant::Plant,
+    reshard::{CollectionCounts, ReshardCounts, TransactionCounts},
     scenario::Scenario,
     scenario::run::{INVARIANTS, run, run_elsewhere},
 };
@@ -131,11 +125,9 @@ pub type Nanos = u64;
 /// Nanoseconds per millisecond.
 pub const NANOS_PER_MS: Nanos = 1_000_000;
 
-/// Settings of a run. The default is a complete run without a planted bug or a text trace.
+/// Settings of a run. The default is a complete run without a text trace.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The bug to plant, if any.
-    pub plant: Option<Plant>,
     /// Corrupt, roll back or wipe a majority of the disks, which exceeds Raft's fault model.
     pub beyond: bool,
     /// Force membership changes; otherwise about half of the seeds have them.
@@ -154,8 +146,8 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         let (trace_from, until) = (Nanos::MAX, Nanos::MAX);
-        let (plant, beyond, members, leases, dies_at) = (None, false, false, false, None);
-        Self { plant, beyond, members, leases, dies_at, trace_from, until }
+        let (beyond, members, leases, dies_at) = (false, false, false, None);
+        Self { beyond, members, leases, dies_at, trace_from, until }
     }
 }
 

@@ -109,7 +109,7 @@ pub(crate) struct MachineFaults {
 
 impl MachineFaults {
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Option<Self> {
-        if !scenario.has_machine_faults() || scenario.reshard || scenario.has_transactions() {
+        if !scenario.machine_faults || scenario.reshard || scenario.has_transactions() {
             return None;
         }
         (plan.nodes, plan.replicas) = [(3, 3), (3, 3), (5, 5)][rng.index(3)];

@@ -4,11 +4,11 @@ mod cli;
 
 use std::ops::Range;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use sim::{NANOS_PER_MS, Nanos, Options, Scenario};
-
-use crate::cli::Bug;
+use flaredb_settings::values::parse_duration;
+use sim::{Bug, Options, Scenario};
 
 /// Simulate a FlareDB cluster with fault injection. A seed reproduces a run exactly.
 #[derive(Debug, Parser)]
@@ -16,11 +16,11 @@ use crate::cli::Bug;
     version,
     after_help = "Examples:
   sim run --seed 7                       run one seed; print the trace if it fails
-  sim swarm --seeds 0..1000 --jobs 2     run 1,000 seeds, twice each, on two threads
+  sim swarm --seeds 0..1000              run 1,000 seeds, twice each, on all CPUs
   sim replay --seed 7 --until 4200ms     print the last trace lines before that time
   sim replay --seed 7 --until 4.2s --verbose | less
                                          print the whole trace up to that time
-  sim swarm --seeds 0..50 --once --plant forget-vote
+  sim swarm --seeds 0..50 --plant forget-vote
                                          see which seeds detect a planted bug
   sim swarm --seeds 0..100 --messaging   add forwarding, pipelines and mail between groups
   sim swarm --seeds 0..100 --reshard     split, merge and move slots under Redis clients
@@ -30,8 +30,6 @@ use crate::cli::Bug;
   sim swarm --seeds 0..100 --autopilot   let the autopilot repair, balance, split and merge
   sim swarm --seeds 0..100 --combined    run repair, the autopilot, core changes, handoffs,
                                          transactions and scripts together
-  sim beyond --seeds 0..100              lose more disks than Raft tolerates
-  sim deaths --seeds 0..4                crash a node at every WAL operation
   sim plants                             check that every planted bug is detected
 
 On an invariant violation, prints a BROKEN line and a replay command, and exits with code 1.
@@ -46,24 +44,20 @@ struct Cli {
 enum Command {
     /// Run one seed.
     Run(RunArgs),
-    /// Run a range of seeds, each with its own cluster size and fault mix.
+    /// Run a range of seeds, each twice and with its own cluster size and fault mix.
     Swarm(SwarmArgs),
     /// Run one seed and print its trace.
     Replay(ReplayArgs),
-    /// Run seeds that corrupt, roll back or wipe a majority of the disks at once.
-    Beyond(SwarmArgs),
-    /// Run each seed once per WAL operation, crashing the node at that operation.
-    Deaths(DeathsArgs),
     /// Plant each known bug and check that it is detected within its seed budget.
     Plants(PlantsArgs),
     /// List the invariants and their meanings.
     Invariants,
 }
 
-// The flags that `run`, `replay`, `swarm` and `beyond` share.
+// The flags that `run`, `replay` and `swarm` share.
 #[derive(Debug, Args)]
 struct ScenarioArgs {
-    /// Bug to plant [default: none].
+    /// Bug to plant, which turns on the flags that it needs [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,
     /// Force membership changes; otherwise about half of the seeds have them.
@@ -162,6 +156,7 @@ impl ScenarioArgs {
     fn scenario(&self) -> Scenario {
         let Self { plant, members, leases, messaging, reshard, .. } = *self;
         let mut scenario = Scenario::from(Options { members, leases, ..Options::default() });
+        scenario.bug = plant;
         scenario.collections = self.collections;
         scenario.autopilot = self.autopilot;
         scenario.scripts = self.scripts;
@@ -189,7 +184,7 @@ impl ScenarioArgs {
             .with_cores(self.cores)
             .with_cuts(self.cuts)
             .with_transactions(self.transactions);
-        cli::planted(if self.combined { scenario.combined() } else { scenario }, plant)
+        if self.combined { scenario.combined() } else { scenario }
     }
 }
 
@@ -221,10 +216,10 @@ struct RunArgs {
     seed: u64,
     #[command(flatten)]
     flags: ScenarioArgs,
-    /// Lose more disks than Raft tolerates, as in `sim beyond`.
+    /// Corrupt, roll back or wipe a majority of the disks, which Raft does not tolerate.
     #[arg(long, conflicts_with_all = OWN_FAULTS, conflicts_with = "cores")]
     beyond: bool,
-    /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
+    /// Inject no fault except a crash at this WAL operation, counted from 1.
     #[arg(long, conflicts_with_all = OWN_FAULTS)]
     dies_at: Option<u64>,
 }
@@ -243,28 +238,8 @@ struct SwarmArgs {
     /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
-    /// Number of worker threads.
-    #[arg(long, default_value_t = 2)]
-    jobs: usize,
-    /// Skip the determinism check, which reruns each seed with different heap addresses and hash
-    /// seeds.
-    #[arg(long)]
-    once: bool,
     #[command(flatten)]
     flags: ScenarioArgs,
-}
-
-#[derive(Debug, Args)]
-struct DeathsArgs {
-    /// Seed range FIRST..END, excluding END.
-    #[arg(long, value_parser = seeds, default_value = "0..4")]
-    seeds: Range<u64>,
-    /// Also run request forwarding, pipelines and mail between groups.
-    #[arg(long)]
-    messaging: bool,
-    /// Number of worker threads.
-    #[arg(long, default_value_t = 2)]
-    jobs: usize,
 }
 
 #[derive(Debug, Args)]
@@ -272,8 +247,8 @@ struct ReplayArgs {
     #[command(flatten)]
     run: RunArgs,
     /// Stop at this virtual time, such as 4200ms or 4.2s [default: end of the run].
-    #[arg(long, value_parser = time)]
-    until: Option<Nanos>,
+    #[arg(long, value_parser = parse_duration)]
+    until: Option<Duration>,
     /// Print the whole trace instead of the last 80 lines.
     #[arg(long)]
     verbose: bool,
@@ -284,12 +259,6 @@ struct PlantsArgs {
     /// Bug to check [default: all].
     #[arg(long, value_enum)]
     plant: Option<Bug>,
-    /// Count the seeds in FIRST..END that detect each bug, instead of stopping at the first.
-    #[arg(long, value_parser = seeds)]
-    count: Option<Range<u64>>,
-    /// Number of worker threads.
-    #[arg(long, default_value_t = 2)]
-    jobs: usize,
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -299,22 +268,11 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
     if seeds.is_empty() { Err("END must be greater than FIRST".to_owned()) } else { Ok(seeds) }
 }
 
-fn time(text: &str) -> Result<Nanos, String> {
-    let (number, unit) = match text.strip_suffix("ms") {
-        Some(number) => (number, 1.0),
-        None => (text.strip_suffix('s').ok_or("expected a time such as 4200ms or 4.2s")?, 1000.0),
-    };
-    let number: f64 = number.parse().map_err(|error| format!("{number:?}: {error}"))?;
-    Ok((number * unit * NANOS_PER_MS as f64) as Nanos)
-}
-
 fn main() -> ExitCode {
     sim::panic_into_reports();
     match Cli::parse().command {
         Command::Run(args) => cli::swarm::run_seed(&args),
-        Command::Swarm(args) => cli::swarm::run_seeds(&args, false),
-        Command::Beyond(args) => cli::swarm::run_seeds(&args, true),
-        Command::Deaths(args) => cli::swarm::deaths(&args),
+        Command::Swarm(args) => cli::swarm::run_seeds(&args),
         Command::Replay(args) => cli::replay::replay(&args),
         Command::Plants(args) => cli::plants::search(&args),
         Command::Invariants => cli::list_invariants(),

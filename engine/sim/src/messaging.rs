@@ -11,7 +11,6 @@ mod host;
 pub(crate) mod machine;
 mod mail_check;
 mod pipeline_check;
-mod plant;
 
 use std::collections::BTreeMap;
 
@@ -25,10 +24,10 @@ pub(crate) use self::host::{StaleReplies, Submission, is_messaging};
 pub(crate) use self::machine::Change;
 use self::mail_check::MailCheck;
 use self::pipeline_check::PipelineCheck;
-pub use self::plant::MessagingPlant;
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
 use crate::oracle::CheckResult;
+use crate::plant::Plant;
 use crate::rng::Rng;
 
 /// The invariants that `pipeline_check` and `mail_check` add.
@@ -54,7 +53,7 @@ pub(crate) const INVARIANTS: &[&str] = &[
 /// The messaging settings of one seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessagingPlan {
-    pub(crate) plant: Option<MessagingPlant>,
+    pub(crate) plant: Option<Plant>,
     /// The entry size limit, which also limits a mail packet.
     entry_bytes: u64,
     /// Use limits so low that requests are refused as busy.
@@ -65,7 +64,7 @@ pub(crate) struct MessagingPlan {
 
 impl Plan {
     /// Adds the workload, and more of the faults that interrupt pipelines and streams.
-    pub(crate) fn add_messaging(&mut self, plant: Option<MessagingPlant>, rng: &mut Rng) {
+    pub(crate) fn add_messaging(&mut self, plant: Option<Plant>, rng: &mut Rng) {
         if !self.faults.is_empty() {
             self.faults.extend([Fault::Transfer, Fault::Reset, Fault::Suspend]);
         }
@@ -117,7 +116,7 @@ pub(crate) struct Messaging {
 }
 
 impl Cluster {
-    pub(crate) fn has_planted(&self, plant: MessagingPlant) -> bool {
+    pub(crate) fn has_planted(&self, plant: Plant) -> bool {
         self.plan.messaging.is_some_and(|plan| plan.plant == Some(plant))
     }
 

@@ -26,56 +26,6 @@ use crate::{NANOS_PER_MS, Nanos};
 /// A batch that ends at a multiple of this index becomes durable without a sync.
 const FLUSH_EVERY: u64 = 29;
 
-/// A deliberate bug in the handling of on-disk state machines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
-#[non_exhaustive]
-pub enum DiskPlant {
-    /// The log is compacted before the checkpoint is durable.
-    EarlyCompaction,
-    /// A checkpoint does not sync the state machine.
-    CheckpointWithoutSync,
-    /// After a restart, the state machine gets the entries since its checkpoint again.
-    AppliedIndexIgnored,
-    /// A start destroys an on-disk state that has no checkpoint.
-    DestroyWithoutReplacement,
-    /// A restored on-disk state gets a checkpoint while its applied index is zero.
-    CheckpointWithoutIndex,
-    /// A failed read or snapshot stops an on-disk replica.
-    QueryFailureStops,
-    /// A leader keeps its group although its on-disk state machine has stalled or fails.
-    UnfitLeaderStays,
-    /// Only a leader sends a repair snapshot.
-    OnlyLeaderRepairs,
-    /// An on-disk state that has lost synced entries is used.
-    RolledBackStateUsed,
-}
-
-impl DiskPlant {
-    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
-    pub const SEEDS: u64 = 100;
-
-    /// Whether it shows only with [`Scenario::machine_faults`](crate::Scenario::machine_faults).
-    #[must_use]
-    pub fn needs_machine_faults(self) -> bool {
-        self >= Self::QueryFailureStops
-    }
-
-    pub(crate) fn in_engine(self) -> engine::plant::Plant {
-        match self {
-            Self::EarlyCompaction => engine::plant::Plant::EarlyCompaction,
-            Self::CheckpointWithoutSync => engine::plant::Plant::CheckpointWithoutSync,
-            Self::AppliedIndexIgnored => engine::plant::Plant::AppliedIndexIgnored,
-            Self::DestroyWithoutReplacement => engine::plant::Plant::DestroyWithoutReplacement,
-            Self::CheckpointWithoutIndex => engine::plant::Plant::CheckpointWithoutIndex,
-            Self::QueryFailureStops => engine::plant::Plant::QueryFailureStops,
-            Self::UnfitLeaderStays => engine::plant::Plant::UnfitLeaderStays,
-            Self::OnlyLeaderRepairs => engine::plant::Plant::OnlyLeaderRepairs,
-            Self::RolledBackStateUsed => engine::plant::Plant::RolledBackStateUsed,
-        }
-    }
-}
-
 /// The part of a replica's directory that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DurableState {

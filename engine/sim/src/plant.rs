@@ -1,11 +1,12 @@
-//! Planted bugs, which verify that the simulator's checks detect real defects.
+//! The bugs that are planted in the simulator itself, to verify that its checks detect real
+//! defects. `bug.rs` joins them with those of the libraries.
 //!
 //! Two bugs are not planted. No run commits an earlier term's entry by counting replicas, because a
 //! new leader sends its own first entry together with its log; the tests of `raft-core` cover that
 //! case. A corrupt snapshot is caught by the state machine's own digest.
 
 /// A deliberate bug in the simulated host, disk, state machine or clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 pub enum Plant {
     /// The host acknowledges a WAL batch before it is durable.
@@ -100,38 +101,88 @@ pub enum Plant {
     LeaseOutlivesStall,
     /// A node with a wiped disk votes as if its groups were new.
     EmptyDiskVotes,
-}
-
-impl Plant {
-    /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
-    #[must_use]
-    pub fn seeds(self) -> u64 {
-        match self {
-            Self::ClockLeftBehind => 800,
-            Self::IgnorePrevTerm
-            | Self::ForgetVote
-            | Self::AnswersNotKept
-            | Self::LeaseOutlivesStall => 400,
-            Self::UncertainMeansNo
-            | Self::EarlyAnswer
-            | Self::LeaderReadsAtOnce
-            | Self::NewestSnapshotOnly
-            | Self::DamageBelieved
-            | Self::CutAtDamage
-            | Self::FailedWriteIgnored
-            | Self::StartEmpty
-            | Self::RemovedVotes
-            | Self::EmptyDiskVotes
-            | Self::UnknownMeansAgain
-            | Self::SplitUnit
-            | Self::CountVoteTwice => 100,
-            _ => 20,
-        }
-    }
-
-    /// Returns whether this bug is detected by comparing two runs, not by an invariant.
-    #[must_use]
-    pub fn is_seen_by_repeating(self) -> bool {
-        self == Self::HashOrder
-    }
+    /// The rewrite of the WALs drops votes.
+    RewriteLosesVote,
+    /// The rewrite of the WALs drops tombstones.
+    RewriteLosesTombstone,
+    /// The rewrite of the WALs drops the marks of replicas.
+    RewriteLosesMark,
+    /// The new count is committed before the new WALs are synced.
+    CommitBeforeSync,
+    /// A coalesced heartbeat is credited to another connection of its node.
+    BeatOnOtherConnection,
+    /// A peer's former shard count is kept after it restarts with another.
+    FormerCountKept,
+    /// A quarantined shard creates the configured groups again, so a majority restarts empty.
+    QuarantineRestartsEmpty,
+    /// A leader transmits a message when it proposes the sending entry, before that commits.
+    SendBeforeCommit,
+    /// A mailbox accepts a packet that starts after the next expected offset.
+    AcceptGap,
+    /// A mailbox accepts bytes that it has already received.
+    AcceptDuplicate,
+    /// The outbox is trimmed when a packet is sent, without waiting for its acknowledgement.
+    TrimOnSend,
+    /// Snapshots omit the mailbox.
+    MailboxNotInSnapshot,
+    /// A new leader does not transmit the messages of earlier terms.
+    NewLeaderNoResend,
+    /// A mailbox accepts packets for another generation of its group.
+    WrongGeneration,
+    /// A forwarded write is resent after its outcome was lost.
+    ResendLostWrite,
+    /// A refusal does not fence the rest of its pipeline.
+    PipelineNotFenced,
+    /// A restarted origin gets a forwarding reply that was meant for its earlier connection.
+    ReplyAcrossReconnect,
+    /// The reply to an earlier coalesced heartbeat counts for the one that a read has just caused.
+    EarlierBeatReplyConfirms,
+    /// A shard acknowledges a pause without holding back its writes.
+    CutWithoutPause,
+    /// A shard reports its positions although its pause has expired.
+    ExpiredPauseAccepted,
+    /// A cut may show slots that are in transit.
+    UnsettledCutAccepted,
+    /// A forwarded request keeps the timestamp of the node that received it from the client.
+    OriginStampKept,
+    /// Raft time stands still during a stall, so a lease survives it.
+    StallTakesNoTime,
+    /// The watchdog sends no busy notices.
+    NoBusyNotices,
+    /// While shard 0 cannot receive busy notices, the other shards do not extend their timeouts.
+    UnreadNoticesIgnored,
+    /// No connection goes through a relay.
+    NoRelays,
+    /// Lost segments are not counted.
+    LossNotMeasured,
+    /// The bitmap of relay targets in a health report is off by one.
+    RelayBitmapShifted,
+    /// Peers connect without an exchange of credentials.
+    CredentialsNotChecked,
+    /// The cluster UUID is kept only in memory.
+    UuidNotStored,
+    /// A new run of a peer is accepted without a poll of its address.
+    AddressNotChecked,
+    /// A node polls the address that it listens on instead of its configured one.
+    OwnAddressNotChecked,
+    /// The host does not report lost peers, so nothing polls them.
+    LostPeerNotPolled,
+    /// The peers that have been seen with the secret are kept only in memory.
+    AuthenticatedNotStored,
+    /// The host does not report that it has stored those peers.
+    AuthenticatedNotReported,
+    /// Peer connections send as much as the network accepts.
+    NoFlowControl,
+    /// A state machine accepts a split during a transaction.
+    SplitIgnoresTransaction,
+    /// A store restores a snapshot into a namespace that is in use.
+    RestoreReusesNamespace,
+    /// A store destroys a state with all rows of its namespace.
+    DestroyIgnoresBounds,
+    /// The service stores a counter that it keeps in memory, so it is not deterministic.
+    ServiceKeepsState,
+    /// A leader commits a transaction's vote that a lease holder lacks, and other groups act on it.
+    VoteReleasedEarly,
+    /// The host reads its clock before its sockets, and is paused in between.
+    ClockBeforeSocket,
 }

@@ -11,7 +11,6 @@ mod history;
 mod lateness;
 mod lists;
 mod outboxes;
-mod plant;
 mod relays;
 mod round_trips;
 mod tallies;
@@ -20,7 +19,7 @@ use std::time::Duration;
 
 use self::clients::Clients;
 use self::lists::{Command, Lists};
-pub use self::plant::RangePlant;
+use crate::plant::Plant;
 use crate::{Options, Scenario, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
@@ -42,22 +41,22 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 const RETENTION: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
-    let Scenario { options, range_plant: plant, .. } = scenario;
-    ranges::plant::set(plant.and_then(RangePlant::in_ranges));
-    engine::plant::set(plant.and_then(RangePlant::in_engine));
-    let is_remote = scenario.remote || plant.is_some_and(RangePlant::needs_remote);
-    let report = if scenario.damage || plant.is_some_and(RangePlant::needs_damage) {
+    let Scenario { options, remote, .. } = scenario;
+    if let Some(bug) = scenario.bug {
+        bug.enable();
+    }
+    let report = if scenario.damage {
         damage::run(seed, options)
-    } else if scenario.closures || plant.is_some_and(RangePlant::needs_closures) {
-        closures::run(seed, options, is_remote)
-    } else if scenario.outboxes || plant.is_some_and(RangePlant::needs_outboxes) {
-        outboxes::run(seed, options, is_remote)
-    } else if scenario.round_trips || plant.is_some_and(RangePlant::needs_round_trips) {
+    } else if scenario.closures {
+        closures::run(seed, options, remote)
+    } else if scenario.outboxes {
+        outboxes::run(seed, options, remote)
+    } else if scenario.round_trips {
         round_trips::run(seed, options)
-    } else if scenario.lateness || plant.is_some_and(RangePlant::needs_lateness) {
+    } else if scenario.lateness {
         lateness::run(seed, options)
     } else {
-        run_lists(seed, options, plant == Some(RangePlant::ServiceKeepsState))
+        run_lists(seed, options, scenario.plant() == Some(Plant::ServiceKeepsState))
     };
     engine::plant_switch::clear();
     report

@@ -6,7 +6,6 @@
 mod checks;
 mod host;
 mod losses;
-mod plant;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -15,9 +14,9 @@ use engine::bare::Incarnations;
 use raft_core::GroupId;
 
 pub(crate) use self::losses::RepairEvent;
-pub use self::plant::RepairPlant;
 use crate::disk::Disk;
 use crate::faults::{Fault, Plan};
+use crate::plant::Plant;
 use crate::rng::Rng;
 use crate::snapshots::SnapshotStore;
 use crate::strangers::IdentityFiles;
@@ -75,7 +74,7 @@ pub(crate) struct Repair {
     is_enabled: bool,
     /// Without it, the nodes only record incarnations, and no disk is lost.
     is_automatic: bool,
-    plant: Option<RepairPlant>,
+    plant: Option<Plant>,
     /// The run ends with the loss of a majority.
     loses_majority: bool,
     nodes: Vec<NodeState>,
@@ -104,8 +103,7 @@ impl Repair {
 
     /// Returns the state for `scenario`, and adapts `plan` if the scenario includes repair.
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Self {
-        let is_wanted = scenario.repair || scenario.repair_plant.is_some();
-        if !is_wanted && !scenario.has_strangers() && !plan.splits_groups() {
+        if !scenario.repair && !scenario.strangers && !plan.splits_groups() {
             return Self::default();
         }
         // These workloads have their own sizes, and end only when every group serves.
@@ -127,8 +125,8 @@ impl Repair {
         plan.groups = plan.groups.min(3);
         Self {
             is_enabled: true,
-            is_automatic: is_wanted || rng.one_in(2),
-            plant: scenario.repair_plant,
+            is_automatic: scenario.repair || rng.one_in(2),
+            plant: scenario.plant(),
             loses_majority: is_alone && plan.member_change_ms.is_none() && rng.one_in(3),
             nodes: (0..plan.nodes).map(|_| NodeState::default()).collect(),
             ..Self::default()

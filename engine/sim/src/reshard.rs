@@ -35,18 +35,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 use engine::{EngineConfig, GroupId, Op, Outcome, Ticket};
 use flaredb::kv::COMMAND_VERSION;
-pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
 
-pub use self::autopilot::AUTOPILOT_PLANT_SEEDS;
 use self::clients::DataClient;
 use self::clocks::Clocks;
+pub use self::collections::CollectionCounts;
 use self::collections::Collections;
-pub use self::collections::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 use self::connection::{Connections, Peer};
 use self::counts::Count;
 pub use self::counts::ReshardCounts;
 use self::crashes::Crashes;
-pub use self::cuts::CutPlant;
 use self::final_checks::Phase;
 use self::history::History;
 use self::host::Servers;
@@ -55,7 +52,7 @@ use self::keyspace::KeyspaceClient;
 pub use self::manual::ManualCluster;
 use self::operator::SlotOperator;
 use self::ownership::OwnershipCheck;
-pub use self::transactions::{TRANSACTION_PLANT_SEEDS, TransactionCounts, TransactionPlant};
+pub use self::transactions::TransactionCounts;
 use self::transactions::{TransactionPlan, Transactions};
 pub(crate) use self::{
     autopilot::INVARIANTS as AUTOPILOT_INVARIANTS,
@@ -68,9 +65,6 @@ use crate::messaging::Submission;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos};
-
-/// A seed in `0..RESHARD_PLANT_SEEDS` must detect each planted handoff bug.
-pub const RESHARD_PLANT_SEEDS: u64 = 60;
 
 /// When the clients start. Without faults, every group has a leader by then.
 const STARTUP: Nanos = 2500 * NANOS_PER_MS;

@@ -14,7 +14,6 @@ mod final_checks;
 mod host;
 mod jobs;
 mod ledger;
-mod plant;
 mod range;
 mod recovery;
 mod split;
@@ -34,7 +33,6 @@ use self::host::SplitNode;
 pub(crate) use self::host::{Caller, is_of_splits};
 use self::jobs::{Job, index_of};
 use self::ledger::SharedLedger;
-pub use self::plant::SplitPlant;
 use self::recovery::Recovery;
 use self::split::Split;
 use crate::calls::{CallEvent, Calls};
@@ -42,6 +40,7 @@ use crate::cluster::Cluster;
 use crate::cut_requests::release_of_cut;
 use crate::faults::{Fault, Plan};
 use crate::operator::Purpose;
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Scenario};
@@ -96,7 +95,7 @@ pub(crate) struct Splits {
     has_recovery: bool,
     /// The longest delay of the offer of a part.
     mail_delay_ms: u64,
-    plant: Option<SplitPlant>,
+    plant: Option<Plant>,
     ledger: SharedLedger,
     nodes: BTreeMap<usize, SplitNode>,
     /// When the database of each node has space again.
@@ -168,7 +167,7 @@ impl Splits {
             has_recovery,
             absence: has_absence.then_some(Absence::Planned),
             mail_delay_ms: [1, 1, 20, 200][rng.index(4)],
-            plant: scenario.split_plant,
+            plant: scenario.plant(),
             ..Self::default()
         }
     }

@@ -10,6 +10,7 @@ use raft_core::{GroupId, Message, NodeId, Role, Tick};
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
 use crate::node::{Host, Input};
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Scenario};
@@ -37,36 +38,6 @@ const HANG: Nanos = GRACE + 5 * SECOND;
 
 /// How long a time slice takes on a slow node.
 const SLOW_SLICE: Nanos = 10 * NANOS_PER_MS;
-
-/// A deliberate bug in the handling of stalls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
-#[non_exhaustive]
-pub enum StallPlant {
-    /// Raft time stands still during a stall, so a lease survives it.
-    StallTakesNoTime,
-    /// The watchdog sends no busy notices.
-    NoBusyNotices,
-    /// While shard 0 cannot receive busy notices, the other shards do not extend their timeouts.
-    UnreadNoticesIgnored,
-    /// A hung shard counts as busy for ever.
-    UnboundedGrace,
-    /// A replica with many entries left to apply accepts a leadership transfer.
-    LaggingReplicaAccepts,
-}
-
-impl StallPlant {
-    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
-    pub const SEEDS: u64 = 400;
-
-    pub(crate) fn in_engine(self) -> Option<engine::plant::Plant> {
-        match self {
-            Self::UnboundedGrace => Some(engine::plant::Plant::UnboundedGrace),
-            Self::LaggingReplicaAccepts => Some(engine::plant::Plant::LaggingReplicaAccepts),
-            _ => None,
-        }
-    }
-}
 
 /// An event of the stall scenario.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +67,7 @@ pub(crate) enum StallEvent {
 /// The state of the stall scenario.
 #[derive(Debug)]
 pub(crate) struct Stalls {
-    plant: Option<StallPlant>,
+    plant: Option<Plant>,
     /// The entries and reads per time slice.
     slice_steps: u32,
     is_calm: bool,
@@ -108,7 +79,7 @@ pub(crate) struct Stalls {
 impl Stalls {
     /// Returns `None` unless the scenario has stalls.
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Option<Self> {
-        if !scenario.stalls && scenario.stall_plant.is_none() {
+        if !scenario.stalls {
             return None;
         }
         let is_plain = !plan.has_forwarding() && !scenario.repair && !scenario.cores;
@@ -119,7 +90,7 @@ impl Stalls {
             plan.faults_for = HANG_FROM + 3 * STALL_MS_MAX * NANOS_PER_MS + HANG;
             plan.think_ms = 200;
         }
-        let (plant, slice_steps) = (scenario.stall_plant, rng.between(1, 3) as u32);
+        let (plant, slice_steps) = (scenario.plant(), rng.between(1, 3) as u32);
         Some(Self { plant, slice_steps, is_calm, has_hung: false, ends: BTreeMap::new() })
     }
 }
@@ -134,7 +105,7 @@ impl Host {
 }
 
 impl Cluster {
-    pub(crate) fn has_stall_plant(&self, plant: StallPlant) -> bool {
+    pub(crate) fn has_stall_plant(&self, plant: Plant) -> bool {
         self.stalls.as_ref().is_some_and(|stalls| stalls.plant == Some(plant))
     }
 
@@ -263,21 +234,22 @@ impl Cluster {
         let end = self.stalls.as_ref().and_then(|stalls| stalls.ends.get(&place));
         // A longer pause is one of the whole process, including its watchdog.
         let is_stalled = end.is_some_and(|end| now < *end && *end == shard.paused_until);
-        let is_hung = now > since + GRACE && !self.has_stall_plant(StallPlant::UnboundedGrace);
+        let is_hung = now > since + GRACE
+            && !engine::plant_switch::is_enabled(&engine::plant::Plant::UnboundedGrace);
         if !is_stalled || is_hung || shard.host.is_none() {
             return;
         }
         let (from, own, is_first) = (shard.id(), shard.node, shard.shard == 0);
         for node in (0..self.plan.nodes).filter(|node| *node != own) {
             let (there, back) = (*self.network.link(own, node), *self.network.link(node, own));
-            if !there.cut && !back.cut && !self.has_stall_plant(StallPlant::NoBusyNotices) {
+            if !there.cut && !back.cut && !self.has_stall_plant(Plant::NoBusyNotices) {
                 let at = now + 2 * there.delay + back.delay;
                 self.queue.push(at, Event::Stall(StallEvent::Notice { from, node }));
             }
         }
         if is_first
             && now >= since + 2 * CHECK
-            && !self.has_stall_plant(StallPlant::UnreadNoticesIgnored)
+            && !self.has_stall_plant(Plant::UnreadNoticesIgnored)
         {
             self.tell_busy(own, None);
         }

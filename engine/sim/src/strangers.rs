@@ -17,6 +17,7 @@ mod secrets;
 
 use std::collections::BTreeSet;
 
+use net::identity::IdentityPlant;
 use net::identity::IdentityState;
 
 pub(crate) use self::agents::IdentityFiles;
@@ -26,8 +27,10 @@ use self::emptied::Emptied;
 use self::foreign::{Kind, Stranger};
 use self::impostors::Impostor;
 use self::secrets::Rollout;
+use crate::bug::Bug;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Scenario};
@@ -48,44 +51,6 @@ pub(crate) const INVARIANTS: &[&str] = &[
 
 /// The time between the steps of the agents.
 const TICK_MS: u64 = 20;
-
-/// A deliberate bug in the host's use of the cluster identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
-#[non_exhaustive]
-pub enum StrangerPlant {
-    /// Peers connect without an exchange of credentials.
-    CredentialsNotChecked,
-    /// The cluster UUID is kept only in memory.
-    UuidNotStored,
-    /// A new run of a peer is accepted without a poll of its address.
-    AddressNotChecked,
-    /// A node polls the address that it listens on instead of its configured one.
-    OwnAddressNotChecked,
-    /// The host does not report lost peers, so nothing polls them.
-    LostPeerNotPolled,
-    /// A peer in plaintext need not remember the node.
-    PlaintextWithoutMemory,
-    /// A peer in plaintext need not answer at its address.
-    PlaintextFromElsewhere,
-    /// Two nodes that have the secret may connect in plaintext.
-    PlaintextDespiteSecret,
-    /// A peer that has been seen with the secret is still admitted in plaintext.
-    PlaintextAfterSecret,
-    /// The peers that have been seen with the secret are kept only in memory.
-    AuthenticatedNotStored,
-    /// The host does not report that it has stored those peers.
-    AuthenticatedNotReported,
-    /// An emptied founder follows an unlisted caller that has not used TLS.
-    IntroductionInPlaintext,
-    /// An emptied founder joins an unlisted member with its initial replicas.
-    InitialReplicasKept,
-}
-
-impl StrangerPlant {
-    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
-    pub const SEEDS: u64 = 50;
-}
 
 /// The statistics of the stranger scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,7 +93,8 @@ pub(crate) enum StrangerEvent {
 
 /// The state of the stranger scenario.
 pub(crate) struct Strangers {
-    plant: Option<StrangerPlant>,
+    plant: Option<Plant>,
+    identity_plant: Option<IdentityPlant>,
     /// The cluster was founded by the earlier release.
     began_earlier: bool,
     /// It runs the current release.
@@ -151,10 +117,11 @@ pub(crate) struct Strangers {
 impl Strangers {
     /// Returns the state for `scenario`, if it includes strangers.
     pub(crate) fn new(scenario: Scenario, plan: &Plan, rng: &mut Rng) -> Option<Self> {
-        scenario.has_strangers().then(|| {
+        scenario.strangers.then(|| {
             let is_upgraded = rng.one_in(2);
             Self {
-                plant: scenario.stranger_plant,
+                plant: scenario.plant(),
+                identity_plant: scenario.bug.and_then(Bug::in_identity),
                 began_earlier: !is_upgraded,
                 is_upgraded,
                 rng: Rng::new(rng.next()),
@@ -248,7 +215,7 @@ impl Cluster {
         let kind = kinds[strangers.rng.index(kinds.len())];
         let shares_addresses =
             may_share_addresses && kind != Kind::Founding && strangers.rng.one_in(2);
-        let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
+        let is_checking = strangers.plant != Some(Plant::CredentialsNotChecked);
         let settings = (kind, shares_addresses, is_checking);
         strangers.stranger =
             Some(Stranger::new(node, settings, &self.plan, self.now, &mut strangers.rng));

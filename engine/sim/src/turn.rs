@@ -16,16 +16,14 @@ use net::{Answer, Bulk, FORWARDING_TAG};
 use crate::bandwidth::{Bandwidth, FILLER_TAG};
 use crate::boot::learn_versions;
 use crate::cluster::Cluster;
-use crate::cores::CoresPlant;
 use crate::disk::{PendingWrite, Stage};
 use crate::faults::Step;
 use crate::links::Wire;
-use crate::messaging::{MessagingPlant, Submission};
+use crate::messaging::Submission;
 use crate::node::{Host, Input, TICK};
 use crate::plant::Plant;
 use crate::queue::Event;
 use crate::snapshots::UPLOADER;
-use crate::stalls::StallPlant;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// The length of a read lease: a third of an election timeout.
@@ -63,7 +61,7 @@ impl Cluster {
             }
             shard.turn(io)
         });
-        if self.has_planted(MessagingPlant::EarlierBeatReplyConfirms) {
+        if self.has_planted(Plant::EarlierBeatReplyConfirms) {
             let replies = host.links.repeated_replies();
             replies.for_each(|(peer, reply)| host.shard.step_peer_shard(peer, reply));
         }
@@ -233,7 +231,7 @@ impl Cluster {
             }
         }
         while let Some(message) = host.links.next_node_message(peer) {
-            let is_planted = self.has_cores_plant(CoresPlant::BeatOnOtherConnection);
+            let is_planted = self.has_cores_plant(Plant::BeatOnOtherConnection);
             let from = if is_planted { host.links.first_of(peer) } else { peer };
             host.shard.step_peer_shard(from, message);
         }
@@ -401,7 +399,7 @@ impl Cluster {
         let has_stalled = passed > step;
         host.ticked =
             if has_stalled { clock } else { clock.max(host.ticked).saturating_sub(elapsed % TICK) };
-        let is_planted = has_stalled && self.has_stall_plant(StallPlant::StallTakesNoTime);
+        let is_planted = has_stalled && self.has_stall_plant(Plant::StallTakesNoTime);
         let now = Tick(host.shard.now().0 + if is_planted { 0 } else { step });
         if passed >= STALL_TICKS && self.stalls.is_some() {
             host.mark_peers_busy(None, now, clock);

@@ -3,9 +3,8 @@
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
 /// A deliberate bug in the autopilot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "planted-bugs", derive(clap::ValueEnum))]
-#[non_exhaustive]
 pub enum AutopilotPlant {
     /// A move removes the old voter before it adds the new one.
     RemoveBeforeAdd,

@@ -1,18 +1,18 @@
-//! `sim run`, `swarm`, `beyond` and `deaths`: run seeds and summarise the results.
+//! `sim run` and `sim swarm`: run seeds and summarise the results.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
+use std::ops::Range;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-use sim::{Options, Report, Scenario, ScenarioReport};
+use sim::{Report, Scenario, ScenarioReport};
 
-use super::Bug;
 use super::replay::{print_difference, print_failure};
 use super::total::Total;
-use crate::{DeathsArgs, RunArgs, SwarmArgs};
+use crate::{RunArgs, SwarmArgs};
 
 /// The maximum number of failed seeds that are listed.
 const LISTED_MAX: usize = 10;
@@ -27,48 +27,12 @@ pub(crate) fn run_seed(args: &RunArgs) -> ExitCode {
     print_failure(&ran.report, scenario)
 }
 
-pub(crate) fn run_seeds(args: &SwarmArgs, beyond: bool) -> ExitCode {
-    let flags = &args.flags;
-    let repairs = flags.repair || flags.combined || flags.strangers || flags.splits || flags.ranges;
-    if beyond && (repairs || matches!(flags.plant, Some(Bug::Repair(_)))) {
-        eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
-        return ExitCode::from(2);
-    }
-    let implies_reshard =
-        flags.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
-    if beyond && (flags.reshard || flags.transactions || flags.autopilot || implies_reshard) {
-        eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
-        return ExitCode::from(2);
-    }
-    let mut scenario = flags.scenario();
-    scenario.options.beyond = beyond;
-    scenario.cores &= !beyond;
-    let runs: Vec<Job> = args.seeds.clone().map(|seed| (seed, scenario)).collect();
-    run_all(&runs, args.jobs, args.once)
-}
-
-/// Runs each seed once per WAL operation, with a crash at that operation.
-pub(crate) fn deaths(args: &DeathsArgs) -> ExitCode {
-    let crash_at = |dies_at| {
-        Scenario::from(Options { dies_at: Some(dies_at), ..Options::default() })
-            .with_messaging(args.messaging)
-    };
-    // A run without a crash counts the operations.
-    let at_each =
-        |seed| (1..=crash_at(0).run(seed).report.log_operations).map(move |n| (seed, crash_at(n)));
-    let runs: Vec<Job> = args.seeds.clone().flat_map(at_each).collect();
-    run_all(&runs, args.jobs, true)
-}
-
-/// The seed and scenario of one run.
-type Job = (u64, Scenario);
-
 /// The report of a run and, if it was repeated, whether the traces were equal.
-type JobResult = (ScenarioReport, Option<bool>);
+type SeedResult = (ScenarioReport, Option<bool>);
 
-fn run_once_or_twice((seed, scenario): Job, once: bool) -> JobResult {
+fn run_twice(seed: u64, scenario: Scenario) -> SeedResult {
     let ran = scenario.run(seed);
-    if once || ran.report.failure.is_some() {
+    if ran.report.failure.is_some() {
         return (ran, None);
     }
     let again = scenario.run_elsewhere(seed).report;
@@ -76,66 +40,68 @@ fn run_once_or_twice((seed, scenario): Job, once: bool) -> JobResult {
     (ran, Some(equal))
 }
 
-fn run_all(runs: &[Job], jobs: usize, once: bool) -> ExitCode {
-    let next = AtomicUsize::new(0);
+pub(crate) fn run_seeds(args: &SwarmArgs) -> ExitCode {
+    let (Range { start, end }, scenario) = (args.seeds.clone(), args.flags.scenario());
+    let next = AtomicU64::new(start);
     let (reports, results) = mpsc::channel();
     let (mut total, mut failed, mut unequal) = (Total::default(), Vec::new(), Vec::new());
     thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
+        for _ in 0..super::workers() {
             let (reports, next) = (reports.clone(), &next);
             scope.spawn(move || {
-                while let Some(this) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if reports.send((this.1, run_once_or_twice(*this, once))).is_err() {
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= end || reports.send(run_twice(seed, scenario)).is_err() {
                         return;
                     }
                 }
             });
         }
         drop(reports);
-        for (scenario, (ran, equal)) in results {
+        for (ran, equal) in results {
             total.add(&ran);
             let report = ran.report;
             match equal {
                 Some(true) => total.repeated += 1,
-                Some(false) => unequal.push((report.seed, scenario)),
+                Some(false) => unequal.push(report.seed),
                 None => {}
             }
             if report.failure.is_some() {
-                failed.push((report, scenario));
+                failed.push(report);
             }
-            progress(&total, failed.len() + unequal.len(), runs.len() as u64);
+            progress(&total, failed.len() + unequal.len(), end - start);
         }
     });
     eprintln!();
     print!("{total}");
-    conclude(failed, unequal)
+    conclude(scenario, failed, unequal)
 }
 
-fn conclude(mut failed: Vec<(Report, Scenario)>, mut unequal: Vec<Job>) -> ExitCode {
-    failed.sort_by_key(|(report, scenario)| (report.seed, scenario.options.dies_at));
-    unequal.sort_by_key(|(seed, _)| *seed);
+fn conclude(scenario: Scenario, mut failed: Vec<Report>, mut unequal: Vec<u64>) -> ExitCode {
+    failed.sort_by_key(|report| report.seed);
+    unequal.sort_unstable();
     println!("failed      {} runs", failed.len() + unequal.len());
     count_by_invariant(&failed)
         .iter()
         .for_each(|(invariant, runs)| println!("  {invariant}: {runs}"));
-    for (report, _) in failed.iter().take(LISTED_MAX) {
+    for report in failed.iter().take(LISTED_MAX) {
         let what = report.failure.as_ref().map(|f| f.what.lines().next().unwrap_or_default());
         println!("  seed {}: {}", report.seed, what.unwrap_or_default());
     }
-    for (seed, _) in unequal.iter().take(LISTED_MAX) {
+    for seed in unequal.iter().take(LISTED_MAX) {
         println!("  seed {seed}: Determinism: two runs of the seed differ");
     }
     match (failed.first(), unequal.first()) {
-        (Some((first, scenario)), _) => print_failure(first, *scenario),
-        (None, Some((seed, scenario))) => print_difference(*seed, *scenario),
+        (Some(first), _) => print_failure(first, scenario),
+        (None, Some(seed)) => print_difference(*seed, scenario),
         (None, None) => ExitCode::SUCCESS,
     }
 }
 
 /// Counts the failed runs by invariant.
-fn count_by_invariant(failed: &[(Report, Scenario)]) -> BTreeMap<String, u64> {
+fn count_by_invariant(failed: &[Report]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
-    for failure in failed.iter().filter_map(|(report, _)| report.failure.as_ref()) {
+    for failure in failed.iter().filter_map(|report| report.failure.as_ref()) {
         *counts.entry(failure.law()).or_default() += 1;
     }
     counts

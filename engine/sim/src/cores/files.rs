@@ -15,11 +15,11 @@ use wal::op::{Completion, SegmentId};
 use wal::recover::recover;
 use wal::writer::Setup;
 
-use super::CoresPlant;
 use super::checks::BEGUN;
 use crate::disk::{Disk, NodeLog};
 use crate::faults::Plan;
 use crate::node::{Node, STORE};
+use crate::plant::Plant;
 use crate::snapshots::SnapshotStore;
 
 /// The first bytes of the catalogue records of tombstones and of marks.
@@ -68,7 +68,7 @@ pub(super) struct Files {
     has_crashed: bool,
     is_full: bool,
     segment_bytes: u64,
-    plant: Option<CoresPlant>,
+    plant: Option<Plant>,
 }
 
 /// Recovers a WAL for reading.
@@ -94,7 +94,7 @@ fn open_with(mut disk: Disk, shard: usize, segment_bytes: u64) -> Result<NodeLog
 }
 
 impl Files {
-    pub(super) fn new(plan: &Plan, shards: &[&Node], plant: Option<CoresPlant>) -> Self {
+    pub(super) fn new(plan: &Plan, shards: &[&Node], plant: Option<Plant>) -> Self {
         let store = |n: &&Node| (n.shard, (n.disk.borrow().clone(), n.store.borrow().clone()));
         let durable = Durable {
             layout: Layout::new(shards.len()),
@@ -221,8 +221,8 @@ impl ShardFiles for Files {
     ) -> Result<(), Failure> {
         let mut entries = entries.to_vec();
         let lost_records = match self.plant {
-            Some(CoresPlant::RewriteLosesTombstone) if group == CATALOGUE => TOMBSTONES,
-            Some(CoresPlant::RewriteLosesMark) if group == CATALOGUE => MARKS,
+            Some(Plant::RewriteLosesTombstone) if group == CATALOGUE => TOMBSTONES,
+            Some(Plant::RewriteLosesMark) if group == CATALOGUE => MARKS,
             _ => &[],
         };
         for entry in &mut entries {
@@ -230,7 +230,7 @@ impl ShardFiles for Files {
                 entry.data = Bytes::from_static(BEGUN);
             }
         }
-        if self.plant == Some(CoresPlant::RewriteLosesVote) {
+        if self.plant == Some(Plant::RewriteLosesVote) {
             hard_state = hard_state.map(|hard| HardState { vote: None, ..hard });
         }
         let mut log = self.unsynced[shard].0.log.borrow_mut();
@@ -254,14 +254,14 @@ impl ShardFiles for Files {
     }
 
     fn sync_staged(&mut self) -> Result<(), Failure> {
-        if self.plant == Some(CoresPlant::CommitBeforeSync) { Ok(()) } else { self.sync() }
+        if self.plant == Some(Plant::CommitBeforeSync) { Ok(()) } else { self.sync() }
     }
 
     fn write_layout(&mut self, layout: Layout) -> Result<(), Failure> {
         self.step()?;
         (self.durable.layout, self.durable.is_rewritten) = (layout, true);
         self.opened.clear();
-        if self.plant == Some(CoresPlant::CommitBeforeSync) { self.sync() } else { Ok(()) }
+        if self.plant == Some(Plant::CommitBeforeSync) { self.sync() } else { Ok(()) }
     }
 
     fn install(&mut self, shard: usize) -> Result<(), Failure> {

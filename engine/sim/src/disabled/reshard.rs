@@ -1,5 +1,5 @@
-//! Replaces the resharding workload without the feature `scenarios`. Its plan, events and planted
-//! bugs have no values, and each function behaves as it does in a run without that workload.
+//! Replaces the resharding workload without the feature `scenarios`. Its plan and events have no
+//! values, and each function behaves as it does in a run without that workload.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,13 +11,7 @@ use crate::cluster::Cluster;
 use crate::machine::{AppliedList, MachineFactory};
 use crate::oracle::CheckResult;
 
-pub(crate) type AutopilotPlant = Infallible;
-pub(crate) type CollectionPlant = Infallible;
-pub(crate) type CutPlant = Infallible;
 pub(crate) type ReshardEvent = Infallible;
-pub(crate) type ReshardPlant = Infallible;
-pub(crate) type ScriptPlant = Infallible;
-pub(crate) type TransactionPlant = Infallible;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReshardPlan {}

@@ -6,12 +6,13 @@
 use engine::bare::RequestOptions;
 use engine::{GroupId, Outcome, PipelineId, RequestError};
 
+use super::Count;
 use super::codec::{Command, Message};
 use super::host::Caller;
 use super::pipeline_check::Sequence;
-use super::{Count, MessagingPlant};
 use crate::cluster::Cluster;
 use crate::degraded::Probe;
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos};
 
@@ -149,7 +150,7 @@ impl Cluster {
         if let Command::Send { to, message } = command {
             self.plant_early_send(node, group, to, message);
         }
-        let id = (fenced && !self.has_planted(MessagingPlant::PipelineNotFenced)).then_some(id);
+        let id = (fenced && !self.has_planted(Plant::PipelineNotFenced)).then_some(id);
         let options = RequestOptions::default().forward(forward).connection(client as u64, id);
         let caller = Caller::Client { client, request, group, command };
         self.dispatch(node, group, command.op(), options, caller);
@@ -179,7 +180,7 @@ impl Cluster {
         let c = self.messaging.clients[client];
         let is_write = !matches!(command, Command::Read { .. });
         let is_lost = c.forward && matches!(outcome, Err(RequestError::Uncertain { .. }));
-        if is_write && is_lost && self.has_planted(MessagingPlant::ResendLostWrite) {
+        if is_write && is_lost && self.has_planted(Plant::ResendLostWrite) {
             self.forward(c.node, group, command.op(), Caller::Nobody);
         }
         self.messaging.clients[client].in_flight -= 1;

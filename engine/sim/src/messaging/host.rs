@@ -11,12 +11,13 @@ use net::flow::{Class, LARGE_REPLIES_TAG};
 use net::{Bulk, FORWARDING_TAG, NOTE_BYTES_MAX};
 use raft_core::RaftCore;
 
+use super::Count;
 use super::codec::{Command, MAIL_PREFIX, Message, Packet, encode_words};
-use super::{Count, MessagingPlant};
 use crate::NANOS_PER_MS;
 use crate::bandwidth::Bandwidth;
 use crate::cluster::Cluster;
 use crate::node::{Host, Input};
+use crate::plant::Plant;
 use crate::queue::Event;
 
 /// Set in the tickets of this workload.
@@ -51,7 +52,7 @@ pub(crate) struct Submission {
     pub(crate) options: RequestOptions,
 }
 
-/// For [`MessagingPlant::ReplyAcrossReconnect`]: reply records by peer, group and request ID.
+/// For [`Plant::ReplyAcrossReconnect`]: reply records by peer, group and request ID.
 pub(crate) type StaleReplies = BTreeMap<(NodeId, Vec<u8>), Vec<u8>>;
 
 impl Host {
@@ -144,7 +145,7 @@ impl Cluster {
                 None => self.send_packet(place, &packet),
             }
         }
-        let keeps_replies = self.has_planted(MessagingPlant::ReplyAcrossReconnect);
+        let keeps_replies = self.has_planted(Plant::ReplyAcrossReconnect);
         let Some(host) = &mut self.nodes[place].host else { return };
         let mut streams = BTreeMap::<PeerShard, Vec<u8>>::new();
         host.shard.flush_streams(|peer, bytes| {
@@ -205,7 +206,7 @@ impl Cluster {
         self.messaging.counts.add(Count::Packets);
         self.messaging.counts.add_if(self.plan.place_of(node, group) != place, Count::AcrossShards);
         let term = self.replica_at(node, from).map(RaftCore::term).unwrap_or_default();
-        let is_withheld = self.has_planted(MessagingPlant::NewLeaderNoResend)
+        let is_withheld = self.has_planted(Plant::NewLeaderNoResend)
             && !data.is_empty()
             && offset < self.messaging.mail.length_before((from, to), term);
         if is_withheld || !self.may_forward() {
@@ -213,7 +214,7 @@ impl Cluster {
             return self.push_input(place, Input::MailOutcome { ticket, outcome });
         }
         let mut caller = Caller::Mail { place, ticket };
-        if self.has_planted(MessagingPlant::TrimOnSend) && !data.is_empty() {
+        if self.has_planted(Plant::TrimOnSend) && !data.is_empty() {
             let outcome = Ok(encode_words(MAIL_PREFIX, &[end]).into());
             self.push_input(place, Input::MailOutcome { ticket, outcome });
             caller = Caller::Nobody;
@@ -246,7 +247,7 @@ impl Cluster {
         self.forward(node, group, Op::Write(command), Caller::Nobody);
     }
 
-    /// For [`MessagingPlant::SendBeforeCommit`]: transmits a message that is only being proposed.
+    /// For [`Plant::SendBeforeCommit`]: transmits a message that is only being proposed.
     pub(super) fn plant_early_send(
         &mut self,
         node: usize,
@@ -255,7 +256,7 @@ impl Cluster {
         message: Message,
     ) {
         let leads = self.leads(node, from);
-        if leads && from != to && self.has_planted(MessagingPlant::SendBeforeCommit) {
+        if leads && from != to && self.has_planted(Plant::SendBeforeCommit) {
             let (offset, data) = (self.messaging.mail.length((from, to)), &message.framed());
             self.inject_packet(node, to, Packet { from, to, acked: 0, offset, data }.encode());
         }

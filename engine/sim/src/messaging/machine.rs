@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use engine::{GroupId, Mailbox, RestoreError};
 
-use super::MessagingPlant;
 use super::codec::{Command, MAIL_PREFIX, Message, Packet, Position, encode_words, take_words};
+use crate::plant::Plant;
 
 /// Starts the snapshot chunk that holds this state.
 const CHUNK_PREFIX: &[u8] = b"\xffsim snapshot";
@@ -44,11 +44,11 @@ pub(crate) struct MessagingState {
     end: Position,
     /// A running checksum of all appends and deliveries.
     checksum: u32,
-    plant: Option<MessagingPlant>,
+    plant: Option<Plant>,
 }
 
 impl MessagingState {
-    pub(crate) fn new(group: GroupId, plant: Option<MessagingPlant>) -> Self {
+    pub(crate) fn new(group: GroupId, plant: Option<Plant>) -> Self {
         let (mailbox, end) = (Mailbox::new(group, MAIL_PREFIX), Position { group, length: 0 });
         Self { mailbox, chunk: None, end, checksum: 0, plant }
     }
@@ -104,10 +104,10 @@ impl MessagingState {
         let Some([offset]) = next.filter(|_| !packet.data.is_empty()) else { return packet };
         let (change, plant) = match packet.offset.cmp(&offset) {
             _ if packet.to != expected.to => {
-                (Change::PacketForOtherGeneration, MessagingPlant::WrongGeneration)
+                (Change::PacketForOtherGeneration, Plant::WrongGeneration)
             }
-            Ordering::Less => (Change::DuplicatePacket, MessagingPlant::AcceptDuplicate),
-            Ordering::Greater => (Change::PacketAfterGap, MessagingPlant::AcceptGap),
+            Ordering::Less => (Change::DuplicatePacket, Plant::AcceptDuplicate),
+            Ordering::Greater => (Change::PacketAfterGap, Plant::AcceptGap),
             Ordering::Equal => return packet,
         };
         changes.push(change);
@@ -128,7 +128,7 @@ impl MessagingState {
 
     pub(crate) fn begin_snapshot(&mut self) {
         let mut chunk = encode_words(CHUNK_PREFIX, &[self.end.length, self.checksum.into()]);
-        if self.plant == Some(MessagingPlant::MailboxNotInSnapshot) {
+        if self.plant == Some(Plant::MailboxNotInSnapshot) {
             Mailbox::new(self.end.group, MAIL_PREFIX).encode(&mut chunk);
         } else {
             self.mailbox.encode(&mut chunk);

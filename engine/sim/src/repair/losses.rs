@@ -4,11 +4,12 @@ use std::sync::{Arc, Mutex};
 
 use raft_core::GroupId;
 
-use super::{Backup, RepairPlant};
+use super::Backup;
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
 use crate::disk::Disk;
 use crate::oracle::CheckResult;
+use crate::plant::Plant;
 use crate::queue::Event;
 use crate::snapshots::SnapshotStore;
 use crate::strangers::IdentityFiles;
@@ -186,7 +187,7 @@ impl Cluster {
         self.repair.counts.corrupted += 1;
         // The next loss waits until this node has heard from its peers again.
         self.repair.nodes[node].witnessed.clear();
-        let is_quarantined = self.repair.plant != Some(RepairPlant::QuarantineRestartsEmpty);
+        let is_quarantined = self.repair.plant != Some(Plant::QuarantineRestartsEmpty);
         let disk = Disk { is_quarantined, ..Disk::default() };
         // The quarantine leaves a shared database in place.
         let mut store = SnapshotStore::default();

@@ -33,9 +33,6 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Autopilot Settles: After healing, the record stops changing within a bounded number of moves.",
 ];
 
-/// A seed in `0..AUTOPILOT_PLANT_SEEDS` must detect each planted autopilot bug.
-pub const AUTOPILOT_PLANT_SEEDS: u64 = 40;
-
 const SECOND: Nanos = 1000 * NANOS_PER_MS;
 const GRACE: Nanos = 5 * SECOND;
 /// The autopilot has settled when its record is unchanged for this long.

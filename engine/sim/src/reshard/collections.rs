@@ -32,9 +32,6 @@ pub(crate) const INVARIANTS: &[&str] = &[
      while an element is available.",
 ];
 
-/// A seed in `0..COLLECTION_PLANT_SEEDS` must detect each planted collection bug.
-pub const COLLECTION_PLANT_SEEDS: u64 = 100;
-
 /// The types of the objects in use at a time.
 const ACTIVE: [Kind; 6] =
     [Kind::List, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream, Kind::Group];

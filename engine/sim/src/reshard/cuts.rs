@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use clap::ValueEnum;
 use engine::{Cut, GroupId, Index, LogId, Op, Outcome};
 
 use super::host::Caller;
@@ -16,6 +15,7 @@ use super::{Count, Reshard, ReshardEvent};
 use crate::Nanos;
 use crate::cluster::Cluster;
 use crate::cut_requests::{PAUSE, PIN, PROBE, RESUME, encode, release_of_cut, words};
+use crate::plant::Plant;
 
 /// The invariants of cuts.
 pub(crate) const INVARIANTS: &[&str] = &[
@@ -29,18 +29,6 @@ const INTERVAL_MS: u64 = 400;
 /// The longest delay of a coordinator's request.
 const DELAY_MS: u64 = 20;
 
-/// A deliberate bug in the simulated host or state machine while it takes cuts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-#[non_exhaustive]
-pub enum CutPlant {
-    /// A shard acknowledges a pause without holding back its writes.
-    CutWithoutPause,
-    /// A shard reports its positions although its pause has expired.
-    ExpiredPauseAccepted,
-    /// A cut may show slots that are in transit.
-    UnsettledCutAccepted,
-}
-
 /// An applied command.
 struct Applied {
     index: Index,
@@ -53,7 +41,7 @@ struct Applied {
 #[derive(Default)]
 pub(super) struct CutCheck {
     enabled: bool,
-    plant: Option<CutPlant>,
+    plant: Option<Plant>,
     logs: BTreeMap<GroupId, Vec<Applied>>,
     applied: u64,
 }
@@ -74,7 +62,7 @@ impl CutCheck {
     }
 
     pub(super) fn accepts_unsettled(&self) -> bool {
-        self.plant == Some(CutPlant::UnsettledCutAccepted)
+        self.plant == Some(Plant::UnsettledCutAccepted)
     }
 
     /// `requested` is the number of commands that were applied when the cut was requested. Returns
@@ -111,9 +99,9 @@ impl CutCheck {
     fn tamper(&self, request: &[u8]) -> Bytes {
         let mut words = words(request);
         match (self.plant, words[1]) {
-            (Some(CutPlant::CutWithoutPause), PAUSE) => words[1] = PIN,
-            (Some(CutPlant::ExpiredPauseAccepted), PAUSE) => words[3] = 0,
-            (Some(CutPlant::CutWithoutPause | CutPlant::ExpiredPauseAccepted), RESUME) => {
+            (Some(Plant::CutWithoutPause), PAUSE) => words[1] = PIN,
+            (Some(Plant::ExpiredPauseAccepted), PAUSE) => words[3] = 0,
+            (Some(Plant::CutWithoutPause | Plant::ExpiredPauseAccepted), RESUME) => {
                 words[1] = PROBE;
             }
             _ => {}
@@ -123,7 +111,7 @@ impl CutCheck {
 }
 
 impl Reshard {
-    pub(crate) fn enable_cuts(&mut self, plant: Option<CutPlant>) {
+    pub(crate) fn enable_cuts(&mut self, plant: Option<Plant>) {
         let cuts = &mut self.ownership.borrow_mut().cuts;
         (cuts.enabled, cuts.plant) = (true, plant);
     }

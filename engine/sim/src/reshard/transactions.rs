@@ -18,8 +18,6 @@ mod replies;
 mod requests;
 mod scripts;
 
-use clap::ValueEnum;
-
 pub(super) use self::clients::is_standalone;
 use self::clients::{CLIENTS, Client};
 use self::counts::Count;
@@ -52,21 +50,10 @@ pub(crate) const INVARIANTS: &[&str] = &[
      the group clock may have an earlier leader's.",
 ];
 
-/// A seed in `0..TRANSACTION_PLANT_SEEDS` must detect each planted transaction bug.
-pub const TRANSACTION_PLANT_SEEDS: u64 = 200;
-
 /// The number of objects in use at a time.
 const ACTIVE_OBJECTS: usize = 6;
 /// The longest pause between two bursts of requests.
 const BURST_INTERVAL_MS: u64 = 2000;
-
-/// A deliberate bug in the simulated state machine of the transaction workload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-#[non_exhaustive]
-pub enum TransactionPlant {
-    /// A forwarded request keeps the timestamp of the node that received it from the client.
-    OriginStampKept,
-}
 
 /// The transaction settings of one seed.
 #[derive(Clone, Copy, Debug)]

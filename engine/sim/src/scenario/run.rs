@@ -9,7 +9,7 @@ use crate::faults::Plan;
 use crate::machine_faults::MachineFaults;
 use crate::queue::Event;
 use crate::rng::Rng;
-use crate::{MessagingPlant, NANOS_PER_MS, Options, Report};
+use crate::{NANOS_PER_MS, Options, Report};
 use crate::{bandwidth, cores, degraded, machine_faults, messaging, oracle, range_workload};
 use crate::{repair, reshard, service, splits, stalls, strangers};
 
@@ -49,54 +49,75 @@ pub fn run_elsewhere(seed: u64, options: Options) -> Report {
 }
 
 impl Scenario {
-    /// Returns the bug to plant in the engine, which takes one at a time.
-    fn engine_plant(self) -> Option<engine::plant::Plant> {
-        self.messaging_plant
-            .and_then(MessagingPlant::in_follower_reads)
-            .or(self.disk_plant.map(crate::DiskPlant::in_engine))
-            .or(self.degraded_plant.and_then(crate::DegradedPlant::in_engine))
-            .or(self.stall_plant.and_then(crate::StallPlant::in_engine))
-            .or(self.repair_plant.and_then(crate::RepairPlant::in_engine))
-            .or(self.split_plant.and_then(crate::SplitPlant::in_engine))
-            .or(self.lease_plant.and_then(crate::LeasePlant::in_engine))
+    /// Returns the flags of `sim run` that select this scenario, except `--plant`, each after a
+    /// space.
+    #[must_use]
+    pub fn flags(self) -> String {
+        let (given, mut how) = (self.options, String::new());
+        how += if self.strangers { " --strangers" } else { "" };
+        how += if self.repair { " --repair" } else { "" };
+        how += if self.messaging { " --messaging" } else { "" };
+        how += if self.reshard { " --reshard" } else { "" };
+        how += if self.collections { " --collections" } else { "" };
+        how += if self.short_turns { " --short-turns" } else { "" };
+        how += if self.follower_reads { " --follower-reads" } else { "" };
+        how += if self.on_disk { " --on-disk" } else { "" };
+        how += if self.machine_faults { " --machine-faults" } else { "" };
+        how += if self.staging { " --staging" } else { "" };
+        how += if self.stalls { " --stalls" } else { "" };
+        how += if self.degraded { " --degraded" } else { "" };
+        how += if self.bandwidth { " --bandwidth" } else { "" };
+        how += if self.splits { " --splits" } else { "" };
+        how += if self.ranges { " --ranges" } else { "" };
+        how += if self.damage { " --damage" } else { "" };
+        how += if self.closures { " --closures" } else { "" };
+        how += if self.outboxes { " --outboxes" } else { "" };
+        how += if self.lateness { " --lateness" } else { "" };
+        how += if self.remote { " --remote" } else { "" };
+        how += if self.round_trips { " --round-trips" } else { "" };
+        how += if self.cores { " --cores" } else { "" };
+        how += if self.autopilot { " --autopilot" } else { "" };
+        how += if self.cuts { " --cuts" } else { "" };
+        how += if self.transactions { " --transactions" } else { "" };
+        how += if self.scripts { " --scripts" } else { "" };
+        how += if given.members { " --members" } else { "" };
+        how += if given.beyond { " --beyond" } else { "" };
+        how += if given.leases { " --leases" } else { "" };
+        how += &given.dies_at.map(|at| format!(" --dies-at {at}")).unwrap_or_default();
+        how
     }
 
     /// Returns the split workload, with those settings that apply to it.
     fn only_splits(self) -> Self {
-        let Self { repair, on_disk, short_turns, split_plant, .. } = self;
+        let Self { repair, on_disk, short_turns, bug, .. } = self;
         let Options { leases, trace_from, until, .. } = self.options;
         let options = Options { leases, trace_from, until, ..Options::default() };
-        Self { splits: true, repair, on_disk, short_turns, split_plant, ..options.into() }
+        Self { splits: true, repair, on_disk, short_turns, bug, ..options.into() }
     }
 
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(mut self, seed: u64) -> ScenarioReport {
-        self.options.leases |= self.lease_plant.is_some();
-        self.transactions |= self.lease_plant == Some(crate::LeasePlant::VoteReleasedEarly);
-        if self.ranges || self.range_plant.is_some() {
+        if let Some(bug) = self.bug {
+            self = bug.add_workload(self);
+        }
+        if self.ranges {
             return range_workload::run(seed, self);
         }
-        if self.splits || self.split_plant.is_some() {
+        if self.splits {
             self = self.only_splits();
         }
-        let cuts = self.cuts || self.cut_plant.is_some();
-        let autopilot = self.autopilot || self.autopilot_plant.is_some();
-        let reshard = self.reshard || cuts || autopilot || self.has_collections();
+        let reshard = self.reshard || self.cuts || self.autopilot || self.collections;
         let mut cluster = Cluster::new(seed, self.with_reshard(reshard));
-        crate::CollectionPlant::set(self.collection_plant);
-        if autopilot {
+        if self.autopilot {
             cluster.enable_autopilot();
         }
-        flaredb::plant::set_autopilot(self.autopilot_plant);
-        if cuts {
-            cluster.reshard.enable_cuts(self.cut_plant);
+        if self.cuts {
+            cluster.reshard.enable_cuts(self.plant());
         }
-        cluster.reshard.plant_in_transactions(self.transaction_plant);
-        crate::ScriptPlant::set(self.script_plant);
-        flaredb::plant::set(self.reshard_plant);
-        if let Some(plant) = self.engine_plant() {
-            engine::plant::set(Some(plant));
+        cluster.reshard.plant_in_transactions(self.plant());
+        if let Some(bug) = self.bug {
+            bug.enable();
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         engine::plant_switch::clear();
@@ -173,17 +194,17 @@ impl Cluster {
             plan.use_splits(&mut rng);
         } else if scenario.has_transactions() {
             plan.use_transactions(&mut rng);
-            if scenario.has_scripts() {
+            if scenario.scripts {
                 plan.use_scripts();
             }
-        } else if scenario.reshard || scenario.reshard_plant.is_some() {
+        } else if scenario.reshard {
             plan.use_reshard(&mut rng);
-            if scenario.has_collections() {
+            if scenario.collections {
                 plan.use_collections(&mut rng);
             }
-        } else if scenario.messaging || scenario.messaging_plant.is_some() {
-            plan.add_messaging(scenario.messaging_plant, &mut rng);
-            if scenario.has_follower_reads() {
+        } else if scenario.messaging {
+            plan.add_messaging(scenario.plant(), &mut rng);
+            if scenario.follower_reads {
                 plan.overlap_follower_reads();
             }
         }

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine::{GroupId, Index, MachineResult};
 
-use super::SplitPlant;
 use super::range::{Key, Range, WriteId};
 use crate::oracle::CheckResult;
+use crate::plant::Plant;
 use crate::snapshots::SnapshotStore;
 
 /// This many commits become durable without a sync.
@@ -78,9 +78,9 @@ impl Tables {
     }
 
     /// Deletes a head with its rows. Returns whether there was one.
-    pub(super) fn delete(&mut self, name: Name, plant: Option<SplitPlant>) -> bool {
+    pub(super) fn delete(&mut self, name: Name, plant: Option<Plant>) -> bool {
         let Some(head) = self.heads.remove(&name) else { return false };
-        let ignores_bounds = plant == Some(SplitPlant::DestroyIgnoresBounds);
+        let ignores_bounds = plant == Some(Plant::DestroyIgnoresBounds);
         let covers = |key| ignores_bounds || head.range.bounds.contains(&key);
         self.rows.retain(|(namespace, key), _| *namespace != head.namespace || !covers(*key));
         true

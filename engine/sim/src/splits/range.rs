@@ -7,9 +7,9 @@ use engine::{
     ApplyBatch, GroupId, Index, LogId, RestoreError, Sessions, Splits, StateMachine, Term,
 };
 
-use super::SplitPlant;
 use super::clients::CLIENTS;
 use super::ledger::{Effect, SharedLedger};
+use crate::plant::Plant;
 
 pub(super) type Key = u8;
 pub(super) type Bounds = std::ops::Range<Key>;
@@ -101,7 +101,7 @@ impl Range {
         &mut self,
         (id, entry): (LogId, &[u8]),
         reply: &mut Vec<u8>,
-        plant: Option<SplitPlant>,
+        plant: Option<Plant>,
     ) -> Vec<Effect> {
         let Self { bounds, rows, applied, splits, sessions, transaction } = self;
         let mut effects = Vec::new();
@@ -111,7 +111,7 @@ impl Range {
             if at <= bounds.start || at >= bounds.end {
                 return false;
             }
-            if transaction.is_some() && plant != Some(SplitPlant::SplitIgnoresTransaction) {
+            if transaction.is_some() && plant != Some(Plant::SplitIgnoresTransaction) {
                 effects.push(Effect::RefusedForTransaction);
                 return false;
             }
@@ -182,7 +182,7 @@ pub(super) struct Applier {
     pub(super) node: usize,
     pub(super) group: GroupId,
     pub(super) ledger: SharedLedger,
-    pub(super) plant: Option<SplitPlant>,
+    pub(super) plant: Option<Plant>,
 }
 
 impl Applier {

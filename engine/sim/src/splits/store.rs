@@ -6,10 +6,11 @@ use std::rc::Rc;
 use engine::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, SnapshotChunks, Splits};
 
+use super::Count;
 use super::database::{Database, Head, Name, Tables};
 use super::range::{Applier, Range};
-use super::{Count, SplitPlant};
 use crate::on_disk::{Files, SharedRunners};
+use crate::plant::Plant;
 
 /// The storage of one replica. Its directory has only the checkpoint.
 #[derive(Clone)]
@@ -40,7 +41,7 @@ impl ReplicaFiles for Store {
         let stored = self.database.tables().head(self.name());
         let head = stored.unwrap_or_else(|| {
             let namespace = match self.applier.plant {
-                Some(SplitPlant::RestoreReusesNamespace) => 0,
+                Some(Plant::RestoreReusesNamespace) => 0,
                 _ => self.database.new_namespace(),
             };
             Rc::new(Head { namespace, applied: Index(0), range: Range::new(self.applier.group) })

@@ -8,10 +8,10 @@ use net::identity::{Acceptor, ClusterIdentity, Dialer, IdentityState, Inquiry, S
 use net::{Channel, Hello, NodeVersions, Session};
 use raft_core::NodeId;
 
-use super::StrangerPlant;
 use crate::Nanos;
 use crate::cluster::Cluster;
 use crate::links::Secrets;
+use crate::plant::Plant;
 
 /// The digest of the initial groups, which are the same in every cluster here.
 pub(super) const GROUPS: Option<u64> = Some(1);
@@ -153,10 +153,10 @@ impl Cluster {
                     .needs_all_founders(run.is_automatic)
                     // The simulated network needs only the node's ID.
                     .peer_addr(([127, 0, 0, 1], 1).into())
-                    .checks_addresses(strangers.plant != Some(StrangerPlant::AddressNotChecked))
+                    .checks_addresses(strangers.plant != Some(Plant::AddressNotChecked))
                     // An upgraded cluster makes a founder restart and join unless it has met it.
                     .has_initial_replicas(!strangers.began_earlier);
-                let settings = run.files.apply(secrets, settings, strangers.plant);
+                let settings = run.files.apply(secrets, settings, strangers.identity_plant);
                 let identity = ClusterIdentity::new(settings, state, run.history);
                 identity.set_members(nodes);
                 identity
@@ -166,7 +166,7 @@ impl Cluster {
             member.cannot_store = false;
         }
         let Some(process) = &member.process else { return };
-        let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
+        let is_checking = strangers.plant != Some(Plant::CredentialsNotChecked);
         host.links.set_secrets(process.secrets);
         host.links.identify(&process.hello, process.identity.clone().filter(|_| is_checking));
     }
@@ -192,7 +192,7 @@ impl Cluster {
         let member = &mut strangers.members[node];
         let former = std::mem::replace(&mut member.connected, connected);
         member.connected.difference(&former).for_each(|it| identity.set_connected(*it, true));
-        if strangers.plant != Some(StrangerPlant::LostPeerNotPolled) {
+        if strangers.plant != Some(Plant::LostPeerNotPolled) {
             former.difference(&member.connected).for_each(|it| identity.set_connected(*it, false));
         }
     }
@@ -234,7 +234,7 @@ impl Cluster {
             return;
         };
         run.files.cluster = match strangers.plant {
-            Some(StrangerPlant::UuidNotStored) => None,
+            Some(Plant::UuidNotStored) => None,
             _ => Some(text),
         };
         strangers.uuids.extend(state.uuid());

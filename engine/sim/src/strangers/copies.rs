@@ -5,11 +5,11 @@ use net::Hello;
 use net::identity::{ClusterIdentity, ENGINE_FEATURES, IdentityState, Settings};
 use raft_core::NodeId;
 
-use super::StrangerPlant;
 use super::agents::{GROUPS, Process};
 use super::foreign::foreign_history;
 use super::secrets::with_secrets;
 use crate::cluster::Cluster;
+use crate::plant::Plant;
 
 /// A copy dials its peers in one of this many steps.
 const STEPS_PER_DIAL: u64 = 5;
@@ -77,8 +77,7 @@ impl Cluster {
         let (mut copies, plant) = (std::mem::take(&mut strangers.copies), strangers.plant);
         copies.retain(|copy| !copy.has_own_address || self.is_found_by_all(copy.node));
         for copy in &copies {
-            let finds_itself =
-                copy.has_own_address || plant == Some(StrangerPlant::OwnAddressNotChecked);
+            let finds_itself = copy.has_own_address || plant == Some(Plant::OwnAddressNotChecked);
             self.run_copy(copy, finds_itself);
         }
         if let Some(strangers) = &mut self.strangers {

@@ -8,7 +8,6 @@ use net::Hello;
 use net::identity::{ClusterIdentity, IdentityPlant, IdentityState, Settings};
 use raft_core::NodeId;
 
-use super::StrangerPlant;
 use super::agents::{GROUPS, Process};
 use super::foreign::foreign_history;
 use super::secrets::with_secrets;
@@ -26,6 +25,11 @@ pub(super) struct Emptied {
     witness: usize,
     /// Empty until the witness has noticed that the founders are down.
     founders: Vec<Process>,
+}
+
+/// Returns whether a bug is planted in the emptied founders. The others are in the running nodes.
+pub(super) fn has_bug(plant: IdentityPlant) -> bool {
+    matches!(plant, IdentityPlant::IntroductionInPlaintext | IdentityPlant::InitialReplicasKept)
 }
 
 impl Cluster {
@@ -123,13 +127,7 @@ impl Cluster {
         if ids.iter().any(|founder| strangers.members[witness].is_connected(*founder)) {
             return;
         }
-        let plant = match strangers.plant {
-            Some(StrangerPlant::IntroductionInPlaintext) => {
-                Some(IdentityPlant::IntroductionNotProven)
-            }
-            Some(StrangerPlant::InitialReplicasKept) => Some(IdentityPlant::InitialReplicasKept),
-            _ => None,
-        };
+        let plant = strangers.identity_plant.filter(|plant| has_bug(*plant));
         let start = |node: &NodeId| {
             let hello = Hello { node: *node, incarnation: self.now + 4, ..witness_hello };
             let history = foreign_history(hello.incarnation, &[], self.now, &mut strangers.rng);

@@ -5,10 +5,11 @@ use net::identity::{AuthenticatedPeers, ClusterIdentity, IdentityPlant, Settings
 use net::{Channel, PlaintextPolicy};
 use raft_core::NodeId;
 
+use super::Strangers;
 use super::agents::IdentityFiles;
-use super::{StrangerPlant, Strangers};
 use crate::cluster::Cluster;
 use crate::links::Secrets;
+use crate::plant::Plant;
 use crate::rng::Rng;
 
 /// The secrets that each node has in turn: none, the old one, both, and the new one.
@@ -60,7 +61,7 @@ impl IdentityFiles {
         &mut self,
         secrets: Secrets,
         settings: Settings,
-        plant: Option<StrangerPlant>,
+        plant: Option<IdentityPlant>,
     ) -> Settings {
         if secrets == Secrets::NONE {
             self.authenticated = None;
@@ -69,13 +70,8 @@ impl IdentityFiles {
         }
         let stored =
             self.authenticated.as_ref().map(|it| AuthenticatedPeers::decode(it.as_bytes()));
-        settings.authenticates(POLICY, stored.unwrap_or_default()).with_plant(match plant {
-            Some(StrangerPlant::PlaintextWithoutMemory) => Some(IdentityPlant::MemoryNotChecked),
-            Some(StrangerPlant::PlaintextFromElsewhere) => Some(IdentityPlant::AddressNotChecked),
-            Some(StrangerPlant::PlaintextDespiteSecret) => Some(IdentityPlant::SecretIgnored),
-            Some(StrangerPlant::PlaintextAfterSecret) => Some(IdentityPlant::RecordIgnored),
-            _ => None,
-        })
+        let plant = plant.filter(|plant| !super::emptied::has_bug(*plant));
+        settings.authenticates(POLICY, stored.unwrap_or_default()).with_plant(plant)
     }
 }
 
@@ -139,10 +135,10 @@ impl Cluster {
             return true;
         };
         strangers.members[node].cannot_store = stored.is_none();
-        if strangers.plant != Some(StrangerPlant::AuthenticatedNotStored) {
+        if strangers.plant != Some(Plant::AuthenticatedNotStored) {
             stored.iter().for_each(|peers| run.files.authenticated = Some(peers.encode()));
         }
-        if strangers.plant != Some(StrangerPlant::AuthenticatedNotReported) {
+        if strangers.plant != Some(Plant::AuthenticatedNotReported) {
             identity.peers_stored(stored);
         }
         true

@@ -1,7 +1,6 @@
-//! Checks that each workload reads locally with `--leases`, and that bugs in leases are found.
+//! Checks that each workload reads locally with `--leases`.
 
-use clap::ValueEnum;
-use sim::{LeasePlant, Options, Plant, Scenario};
+use sim::{Options, Scenario};
 
 use crate::seeds;
 
@@ -28,23 +27,4 @@ fn every_workload_reads_locally_and_stays_linearizable() {
             run.local_reads >= 5 && run.report.installs > 0
         });
     }
-}
-
-#[track_caller]
-fn assert_stale_read(name: &str, scenario: Scenario) {
-    seeds::assert_any(&format!("{name} causes a stale read"), scenario, LeasePlant::SEEDS, |run| {
-        let invariant = run.report.failure.as_ref().map(|failure| failure.law());
-        matches!(invariant.as_deref(), Some("Linearizability" | "Strict Serializability"))
-    });
-}
-
-#[test]
-fn lease_bugs_are_found() {
-    for &plant in LeasePlant::value_variants() {
-        let mut scenario = Scenario::default();
-        scenario.lease_plant = Some(plant);
-        assert_stale_read(&format!("{plant:?}"), scenario);
-    }
-    let options = Options { plant: Some(Plant::LeaseOutlivesStall), ..Options::default() };
-    assert_stale_read("LeaseOutlivesStall", options.into());
 }

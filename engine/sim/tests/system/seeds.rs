@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::ops::Range;
 use std::sync::Mutex;
-use std::{env, fs, io};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::{env, fs, io, thread};
 
 use sim::{Scenario, ScenarioReport};
 
@@ -37,27 +37,57 @@ fn record(name: &str, seed: u64) {
     fs::write(PATH, String::from_iter(lines)).unwrap();
 }
 
+/// Returns the lowest seed below `budget` that `matches`, searching on all CPUs.
+///
+/// The threads take the seeds in ascending order and finish each one that they have taken, so all
+/// seeds below a match are tried.
+fn lowest_seed(budget: u64, matches: impl Fn(u64) -> bool + Sync) -> Option<u64> {
+    let (next, lowest) = (AtomicU64::new(0), AtomicU64::new(budget));
+    let search = || loop {
+        let seed = next.fetch_add(1, Ordering::Relaxed);
+        if seed >= lowest.load(Ordering::Relaxed) {
+            break;
+        }
+        if matches(seed) {
+            lowest.fetch_min(seed, Ordering::Relaxed);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(search);
+        }
+    });
+    Some(lowest.into_inner()).filter(|seed| *seed < budget)
+}
+
 /// Asserts that a seed below `budget` gives a run with the property `name`.
 #[track_caller]
 pub(crate) fn assert_any(
     name: &str,
     scenario: Scenario,
     budget: u64,
-    has_property: impl Fn(&ScenarioReport) -> bool,
+    has_property: impl Fn(&ScenarioReport) -> bool + Sync,
 ) {
     let events = |seed| Some(scenario.run(seed)).filter(&has_property).map(|run| run.report.events);
     if recorded(name).and_then(events).is_some() {
         return;
     }
-    let found = |seeds: Range<u64>| seeds.filter_map(|seed| Some((events(seed)?, seed)));
-    let Some(first) = found(0..budget).next() else {
+    let Some(first) = lowest_seed(budget, |seed| events(seed).is_some()) else {
         panic!("{name}: no seed below {budget} has the expected result");
     };
     if env::var_os("RECORD_SEEDS").is_some() {
-        let (_, seed) = found(first.1 + 1..budget.min(first.1 + CANDIDATES)).fold(first, Ord::min);
+        let candidates = first..budget.min(first + CANDIDATES);
+        let (_, seed) = candidates.filter_map(|seed| Some((events(seed)?, seed))).min().unwrap();
         record(name, seed);
     } else {
         // Unlike `eprintln!`, this is also shown for a test that passes.
         let _ = writeln!(io::stderr(), "{name}: the recorded seed is stale; see {}", file!());
     }
+}
+
+#[test]
+fn the_search_returns_the_lowest_matching_seed_within_its_budget() {
+    let matches = |seed| seed >= 700 && seed % 3 == 0;
+    assert_eq!(lowest_seed(10_000, matches), Some(702));
+    assert_eq!(lowest_seed(702, matches), None);
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use engine::{Entry, GroupId, LogId, Term, TransactionStats};
 use flaredb::kv::{Kv, Write};
 
-use super::{Count, TransactionCounts, TransactionPlant};
+use super::{Count, TransactionCounts};
 use crate::cluster::Cluster;
 use crate::oracle::CheckResult;
+use crate::plant::Plant;
 use crate::reshard::Reshard;
 
 /// The odds against a fault at one step. Steps are far more frequent than those of a handoff.
@@ -27,7 +28,7 @@ struct Findings {
 #[derive(Default)]
 pub(in crate::reshard) struct LockCheck {
     enabled: bool,
-    plant: Option<TransactionPlant>,
+    plant: Option<Plant>,
     groups: BTreeMap<GroupId, TransactionStats>,
     findings: Findings,
 }
@@ -42,7 +43,7 @@ impl LockCheck {
     }
 
     pub(in crate::reshard) fn keeps_stamps(&self) -> bool {
-        self.plant == Some(TransactionPlant::OriginStampKept)
+        self.plant == Some(Plant::OriginStampKept)
     }
 
     /// Whether the group coordinates a transaction, as of the last entry seen.
@@ -88,7 +89,7 @@ impl LockCheck {
 }
 
 impl Reshard {
-    pub(crate) fn plant_in_transactions(&mut self, plant: Option<TransactionPlant>) {
+    pub(crate) fn plant_in_transactions(&mut self, plant: Option<Plant>) {
         self.ownership.borrow_mut().locks.plant = plant;
     }
 }

@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use engine::plant_switch;
+use flaredb::plant::ScriptPlant;
 use flaredb::resp::reply::Reply;
-use sim::{NANOS_PER_MS, Nanos, ScriptPlant};
+use sim::{NANOS_PER_MS, Nanos};
 use test_support::settings::{Rng, seeds};
 
 use super::{Deployment, RTT};
@@ -164,10 +166,10 @@ fn a_script_among_plain_writes_takes_two_transactions_and_a_planted_starvation_i
     let [write, _, _, script, ..] = &kinds()[..] else { unreachable!("there are more kinds") };
     let [healthy, planted] = [None, Some(ScriptPlant::LocksNotKept)].map(|plant| {
         let mut deployment = Deployment::with_hot_list(1);
-        ScriptPlant::set(plant);
+        plant_switch::set(plant);
         deployment.check_progress(&[script, write, write, write, write, write, write])
     });
-    ScriptPlant::set(None);
+    plant_switch::clear();
     assert!(healthy.as_ref().is_ok_and(|round_trips| *round_trips <= 12), "{healthy:?}");
     assert!(planted.unwrap_err().starts_with("Progress: EVAL"));
 }
