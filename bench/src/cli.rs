@@ -15,7 +15,7 @@ const EXAMPLES: &str = "Examples:
   bench cluster --target all --clients 50 --pipeline 1,16
   bench scale --dir /var/lib/flaredb --svg charts
   bench core --quick
-  bench wal --dir /var/lib/flaredb --quick
+  bench wal --dir /var/lib/flaredb
   bench idle --groups 1000,10000,100000 --dir /var/lib/flaredb
   bench failover --groups 15000 --dir /var/lib/flaredb
 
