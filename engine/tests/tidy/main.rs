@@ -398,7 +398,7 @@ fn the_quick_tier_skips_nothing() {
         skipping.split(' ').any(|it| text.contains(it))
     };
     let is_exempt = |path: &str| {
-        ["/tests/system/", "/tests/support/", "/tidy/", "/test-support/"]
+        ["/tests/system/", "/tests/extended/", "/tests/support/", "/tidy/", "/test-support/"]
             .iter()
             .any(|it| path.contains(it))
     };
