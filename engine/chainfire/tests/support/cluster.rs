@@ -55,6 +55,11 @@ pub(crate) fn secret_setting(dir: &Path, names: &[&str]) -> String {
     format!("cluster_secret_file = {file:?}\n")
 }
 
+/// Returns whether etcd and etcdctl are installed, and otherwise skips the test.
+pub(crate) fn has_etcd() -> bool {
+    ["etcd", "etcdctl"].into_iter().all(|name| test_support::find(name).is_some())
+}
+
 /// Returns an `etcdctl` command. `arguments` is split at whitespace.
 pub(crate) fn etcdctl(endpoints: impl ToString, arguments: &str) -> Command {
     let mut command = Command::new("etcdctl");
@@ -355,6 +360,12 @@ impl Cluster {
 
     pub(crate) fn status(&self, member: usize) -> Value {
         self.call(member, "maintenance/status", &json!({})).unwrap_or_default()
+    }
+
+    /// Returns the remaining seconds of a lease, if the member replies.
+    pub(crate) fn ttl(&self, member: usize, id: i64) -> Option<i128> {
+        let found = self.call(member, "lease/timetolive", &json!({ "ID": id }));
+        found.ok().map(|found| number(&found["TTL"]))
     }
 
     pub(crate) fn id(&self, member: usize) -> String {

@@ -3,11 +3,19 @@
 #![allow(dead_code, reason = "each test program uses its part")]
 
 #[cfg(feature = "server")]
+pub(crate) mod auth;
+#[cfg(feature = "server")]
 pub(crate) mod client;
 #[cfg(feature = "server")]
 pub(crate) mod cluster;
 #[cfg(feature = "server")]
+pub(crate) mod etcdctl;
+#[cfg(feature = "server")]
+pub(crate) mod queues;
+#[cfg(feature = "server")]
 pub(crate) mod released_data;
+#[cfg(feature = "server")]
+pub(crate) mod restore;
 #[cfg(feature = "server")]
 pub(crate) mod server;
 

@@ -7,77 +7,25 @@ use std::time::{Duration, Instant};
 
 use chainfire::api::{LeaseKeepAliveRequest, SnapshotResponse, WatchResponse};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use serde_json::{Value, json};
+use serde_json::json;
 use test_support::certs::Authority;
 use test_support::process::run;
 use test_support::wait::{TIMEOUT, wait_for};
 
-use super::etcd::has_etcd;
+use crate::support::auth::{ANONYMOUS, DENIED, PASSWORD};
 use crate::support::client::{Client, Failure, watch_of};
-use crate::support::cluster::Kind::{ChainFire, Etcd};
-use crate::support::cluster::{Cluster, base64, etcdctl, salvage};
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, base64, etcdctl, has_etcd, salvage};
 
-const PASSWORD: &str = "a clear password";
-const ANONYMOUS: &str = "etcdserver: user name is empty";
 const INVALID: &str = "etcdserver: invalid auth token";
 const BEHIND: &str = "has not applied the latest change";
 const UNANSWERED: &str = "the leader or a majority does not answer";
-const DENIED: &str = "etcdserver: permission denied";
 
 fn head_with_token(path: &str, token: &str) -> String {
     format!("POST /v3/{path} HTTP/1.0\r\ntoken: {token}")
 }
 
 impl Cluster {
-    /// Repeats a call while it fails for lack of a leader.
-    fn call_as(
-        &self,
-        member: usize,
-        token: &str,
-        path: &str,
-        body: Value,
-    ) -> Result<Value, String> {
-        let header = if token.is_empty() { "X-None" } else { "Authorization" };
-        let head = format!("POST /v3/{path} HTTP/1.0\r\n{header}: {token}");
-        let is_transient = |e: &String| e.is_empty() || e.contains("leader") || e.contains("timed");
-        wait_for(path, || match self.post(member, &head, &body) {
-            Err(error) if is_transient(&error) => Err(error),
-            result => Ok(result),
-        })
-    }
-
-    fn login(&self, member: usize, name: &str) -> String {
-        let request = json!({ "name": name, "password": PASSWORD });
-        let reply = self.call_as(member, "", "auth/authenticate", request).unwrap();
-        reply["token"].as_str().unwrap().to_owned()
-    }
-
-    /// Returns the value of `key` in Base64.
-    fn get_as(&self, member: usize, token: &str, key: &str) -> Result<Value, String> {
-        let found = self.call_as(member, token, "kv/range", json!({ "key": base64(key) }));
-        found.map(|found| found["kvs"][0]["value"].clone())
-    }
-
-    /// Puts `key` and enables authentication. The user `name` may read and write that key.
-    fn enable(&self, name: &str) {
-        self.put(0, "key", "value");
-        let permission = json!({ "permType": "READWRITE", "key": base64("key") });
-        for (path, request) in [
-            ("auth/user/add", json!({ "name": "root", "password": PASSWORD })),
-            ("auth/user/add", json!({ "name": name, "password": PASSWORD })),
-            ("auth/role/add", json!({ "name": "role" })),
-            ("auth/role/grant", json!({ "name": "role", "perm": permission })),
-            ("auth/user/grant", json!({ "user": name, "role": "role" })),
-            ("auth/user/grant", json!({ "user": "root", "role": "root" })),
-            ("auth/enable", json!({})),
-        ] {
-            if let Err(error) = self.call_as(0, "", path, request) {
-                // An attempt that timed out was applied.
-                assert!(error.contains("already exists") || error == ANONYMOUS, "{error}");
-            }
-        }
-    }
-
     /// Deletes the user `app`, whose token the member has accepted, after `fault`.
     fn delete_app(
         &mut self,
@@ -103,13 +51,6 @@ impl Cluster {
             let error = self.post(member, &head, &range).err();
             (error.as_deref() != Some("")).then_some(error)
         })
-    }
-
-    fn assert_enabled(&self) {
-        assert_eq!(self.get_as(0, "", "key"), Err(ANONYMOUS.to_owned()));
-        let token = self.login(0, "app");
-        assert_eq!(self.get_as(0, &token, "key"), Ok(json!(base64("value"))));
-        assert_eq!(self.get_as(0, &token, "other"), Err(DENIED.to_owned()));
     }
 }
 
@@ -356,34 +297,6 @@ fn a_cluster_that_was_formed_without_a_member_enables_authentication() {
     cluster.boot(2);
     cluster.wait_healthy(2);
     assert_eq!(cluster.get_as(2, "", "key"), Err(ANONYMOUS.to_owned()));
-}
-
-#[test]
-fn users_are_imported_from_etcd() {
-    if !has_etcd() {
-        return;
-    }
-    let etcd = Cluster::start(Etcd, 1, "");
-    // etcd 3.4 accepts a range that starts at the empty key, and lets it match no key.
-    etcd.put(0, "other", "value");
-    etcd.call_as(0, "", "auth/role/add", json!({ "name": "role" })).unwrap();
-    let invalid = json!({ "name": "role", "perm": { "permType": "READ", "range_end": "AA==" } });
-    let has_invalid = etcd.call_as(0, "", "auth/role/grant", invalid).is_ok();
-    etcd.enable("app");
-    assert_eq!(etcd.get_as(0, &etcd.login(0, "app"), "other"), Err(DENIED.to_owned()));
-    let file = etcd.dir.path().join("etcd.db");
-    let mut save = etcdctl(etcd.clients[0], "--dial-timeout=60s snapshot save");
-    run(save.arg(format!("--user=root:{PASSWORD}")).arg(&file));
-
-    let mut cluster = Cluster::prepare(ChainFire, 1, "");
-    let output = cluster.restore(0, &file);
-    let summary = "imported users: 2, roles: 1; authentication is enabled";
-    assert!(String::from_utf8_lossy(&output.stdout).contains(summary), "{output:?}");
-    cluster.boot_all();
-    assert_eq!(cluster.get_as(0, &cluster.login(0, "app"), "other"), Err(DENIED.to_owned()));
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(text.contains("removed from role \"role\""), has_invalid, "{text}");
-    cluster.assert_enabled();
 }
 
 #[test]

@@ -179,3 +179,17 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
         assert_eq!(cluster.process(0).wait().code(), Some(code), "{settings}");
     }
 }
+
+#[test]
+fn etcd_variables_get_a_warning() {
+    let mut cluster = Cluster::prepare(ChainFire, 1, "");
+    let variables = ["ETCD_DATA_DIR=secret", "ETCD_INITIAL_CLUSTER_STATE=new", "ETCD_ENABLE_V2=1"];
+    let mut command = Command::new("env");
+    command.arg("ETCD_SERVICE_HOST=127.0.0.1").args(variables).arg(PROGRAM);
+    cluster.boot_with(0, command);
+    cluster.wait_settled();
+    cluster.wait_log(0, "ETCD_DATA_DIR is ignored; use `data` or --data");
+    cluster.wait_log(0, "ETCD_INITIAL_CLUSTER_STATE is ignored; use `join`");
+    cluster.wait_log(0, "ETCD_ENABLE_V2 is ignored; ChainFire has no such setting");
+    assert!(!cluster.log(0).contains("secret") && !cluster.log(0).contains("SERVICE_HOST"));
+}

@@ -6,9 +6,8 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use test_support::wait::wait_for;
 
-use super::etcd::has_etcd;
 use crate::support::cluster::Kind::{ChainFire, Etcd};
-use crate::support::cluster::{Cluster, base64, number};
+use crate::support::cluster::{Cluster, base64, has_etcd, number};
 
 /// Returns all keys at a revision, with the store's current revision.
 fn keys_at(cluster: &Cluster, revision: i128) -> Result<[Value; 2], String> {

@@ -11,7 +11,7 @@ mod data;
 mod degraded;
 mod deployment;
 mod descriptors;
-mod etcd;
+#[path = "../etcd_behaviour/mod.rs"]
 mod etcd_behaviour;
 mod etcd_import;
 mod etcd_parity;
@@ -21,11 +21,11 @@ mod health;
 mod hostile;
 mod identity;
 mod kubernetes;
+mod leases;
 mod library;
 mod members;
 mod mirror;
 mod modes;
-mod overload;
 mod remote_clients;
 mod repair;
 mod resources;
@@ -37,3 +37,10 @@ mod strangers;
 #[path = "../support/mod.rs"]
 mod support;
 mod transfers;
+
+use support::cluster::Kind;
+
+/// Runs a scenario of `etcd_behaviour`.
+fn on_server(scenario: fn(Kind)) {
+    scenario(Kind::ChainFire);
+}

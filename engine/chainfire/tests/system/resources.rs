@@ -1,11 +1,9 @@
-//! Full disks on all members, unusual disks, the quota and memory.
+//! Full disks, the quota, the limit of the cgroup and the largest data.
 
 use std::fs;
 use std::process::Command;
 
 use serde_json::json;
-use test_support::disks::{Disk, FileSystem};
-use test_support::process::memory_bytes;
 use test_support::wait::wait_for;
 
 use crate::support::client::Failure;
@@ -66,64 +64,6 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
     cluster.snapshot(0);
 }
 
-/// Starts one member on a new disk, and puts a key.
-fn on_disk(format: FileSystem) -> Option<(Disk, Cluster)> {
-    let mut cluster = Cluster::prepare(ChainFire, 1, "");
-    let disk = Disk::create(format, cluster.dir.path(), 1 << 30)?;
-    fs::create_dir(disk.path().join("data")).unwrap();
-    std::os::unix::fs::symlink(disk.path().join("data"), cluster.data(0)).unwrap();
-    cluster.boot_all();
-    cluster.put(0, "kept", "value");
-    Some((disk, cluster))
-}
-
-#[test]
-fn a_member_restarts_on_a_disk_with_large_sectors() {
-    let Some((_disk, mut cluster)) = on_disk(FileSystem::LargeSectors) else { return };
-    cluster.kill(0);
-    cluster.boot(0);
-    cluster.wait_log(0, "sectors of 16384 bytes");
-    cluster.assert_value(0, "kept", "value");
-}
-
-fn restart_on_a_full_disk(format: FileSystem) {
-    let Some((disk, mut cluster)) = on_disk(format) else { return };
-    wait_for("a spare segment exists", || {
-        let files = fs::read_dir(cluster.data(0).join("wal")).unwrap().flatten();
-        files.filter(|file| file.metadata().is_ok_and(|it| it.len() > 1 << 20)).count() > 2
-    });
-    disk.fill();
-    cluster.put(0, "reserved", "space");
-    cluster.kill(0);
-    cluster.boot(0);
-    cluster.assert_value(0, "reserved", "space");
-}
-
-#[test]
-fn a_member_restarts_on_a_full_ext4_disk() {
-    restart_on_a_full_disk(FileSystem::Ext4);
-}
-
-#[test]
-fn a_member_restarts_on_a_full_btrfs_disk() {
-    restart_on_a_full_disk(FileSystem::Btrfs);
-}
-
-#[test]
-fn a_member_outlasts_a_full_xfs_disk_with_a_reflink_copy_of_its_data() {
-    let Some((disk, mut cluster)) = on_disk(FileSystem::Xfs) else { return };
-    disk.share("data");
-    disk.fill();
-    wait_for("a write finds no space", || {
-        let _ = cluster.try_put(0, "more", &"v".repeat(500_000));
-        cluster.log(0).contains("WAL has no space")
-    });
-    cluster.assert_value(0, "kept", "value");
-    disk.empty();
-    cluster.put(0, "after", "space");
-    assert!(cluster.process(0).is_running());
-}
-
 #[test]
 fn the_limit_of_the_cgroup_is_logged() {
     // In a mount namespace, files stand in for those of both cgroup versions.
@@ -141,30 +81,6 @@ fn the_limit_of_the_cgroup_is_logged() {
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     cluster.boot_with(0, limited(PROGRAM));
     cluster.wait_log(0, "above 90% of the cgroup's limit");
-}
-
-#[test]
-fn the_memory_of_scattered_deletions_returns_to_the_system() {
-    const KEYS: usize = 900;
-    let mut cluster = Cluster::start(ChainFire, 1, "snapshot_log_bytes = 10000000000");
-    let pid = cluster.process(0).pid();
-    let used = || memory_bytes(pid, "RssAnon:");
-    let (empty, value) = (used(), "v".repeat(130_000));
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let client = runtime.block_on(cluster.client(0));
-    for number in 0..KEYS {
-        runtime.block_on(client.put(&format!("{}.{number}", number % 10), &value)).unwrap();
-    }
-    let range = json!({ "key": base64("1"), "range_end": base64(":") });
-    cluster.call(0, "kv/deleterange", &range).unwrap();
-    let compaction = json!({ "revision": cluster.put(0, "last", "1") as i64 });
-    cluster.call(0, "kv/compaction", &compaction).unwrap();
-    let kept = (KEYS / 10 * value.len()) as u64;
-    wait_for("the memory is returned", || match used() {
-        now if now < empty + 2 * kept + (24 << 20) => Ok(()),
-        now => Err(format!("{} MiB for {} MiB of data", now >> 20, kept >> 20)),
-    });
-    cluster.assert_value(0, "0.500", &value);
 }
 
 #[test]

@@ -46,6 +46,11 @@ pub(crate) fn info_number(address: SocketAddr, name: &str) -> u64 {
     value.parse().unwrap_or_else(|_| panic!("{name} is {value}"))
 }
 
+/// Returns the resident memory of a node, in bytes.
+pub(crate) fn resident(address: SocketAddr) -> u64 {
+    info_number(address, "used_memory_rss")
+}
+
 /// Returns the number `name` from INFO's line for each `core` or each `group`.
 pub(crate) fn info_column(address: SocketAddr, kind: &str, name: &str) -> Vec<u64> {
     let lines = info(address).unwrap().into_iter().filter(|(field, _)| field.starts_with(kind));

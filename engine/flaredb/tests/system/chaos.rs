@@ -5,8 +5,6 @@
 //! nodes are only killed and paused, and the test reports a skip. `TEST_SCALE` adds random faults,
 //! and `TEST_SEED` selects them and the commands.
 
-mod read_leases;
-
 use test_support::hosts::Hosts;
 use test_support::resp::{Reply, ask, text};
 use test_support::settings::{scaled, seed};

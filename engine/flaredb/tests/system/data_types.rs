@@ -3,9 +3,6 @@
 mod blocking;
 mod differential;
 mod import;
-mod job_backlog;
-mod jobs;
-mod long_replies;
 mod pubsub;
 mod rdb;
 mod scripts;

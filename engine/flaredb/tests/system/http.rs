@@ -1,65 +1,13 @@
 //! The HTTP port of a running node: its routes, and its page in a real browser.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
 
-use flaredb::config::Config;
 use flaredb::server::node::Node;
-use serde_json::json;
 use test_support::ports::address;
-use test_support::resp::connect;
 use test_support::wait::wait_for;
 
-use crate::common::one_node;
-use crate::support::node::{http_get, retry_at};
+use crate::support::http::{config, console, get, get_as, rendered, report};
 use crate::support::tools::{flaredb, flaredb_command};
-
-fn config(directory: &std::path::Path, http: SocketAddr) -> Config {
-    let more = format!("cores = 1\ngroups = 2\nhttp = '{http}'");
-    one_node::config(directory, &[address()], &more).unwrap()
-}
-
-/// Returns the status and the body.
-fn get(addr: SocketAddr, path: &str) -> (u16, String) {
-    get_as(&addr.to_string(), addr, path)
-}
-
-/// Like [`get`], with this `Host` header.
-fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
-    http_get(addr, path, &format!("Host: {host}\r\n")).unwrap()
-}
-
-/// Returns the page's DOM after five seconds of virtual time, or `None` without Chromium.
-pub(crate) fn rendered(addr: SocketAddr) -> Option<String> {
-    let profile = tempfile::tempdir().unwrap();
-    if Command::new("chromium").arg("--version").output().is_err() {
-        return None;
-    }
-    // `timeout` turns a hang into a failing exit code.
-    let mut browser = Command::new("timeout");
-    browser.args([
-        "300",
-        "chromium",
-        "--headless",
-        "--disable-gpu",
-        "--disable-quic",
-        "--no-first-run",
-    ]);
-    browser.args([
-        "--disable-background-networking",
-        "--disable-component-update",
-        "--disable-sync",
-    ]);
-    // A browser refuses to start as root otherwise.
-    if test_support::is_root() {
-        browser.arg("--no-sandbox");
-    }
-    browser.arg(format!("--user-data-dir={}", profile.path().display()));
-    browser.args(["--virtual-time-budget=5000", "--dump-dom", &format!("http://{addr}/")]);
-    let output = browser.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
-}
 
 /// Checks that every metric of the dashboard exists, and that all but gauges are shown as rates.
 fn check_dashboard(metrics: &str) {
@@ -93,18 +41,6 @@ fn check_alerts(metrics: &str) {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "there is no {name}");
     }
     assert!(names.len() > 6 && metrics.contains("flaredb_slots_served 16384"));
-}
-
-/// Runs `status` or `top` against an HTTP port. Returns the exit code and the standard output.
-fn console(addr: SocketAddr, args: &[&str]) -> (Option<i32>, String) {
-    let output = flaredb_command(args).args(["--at", &addr.to_string()]).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stdout).unwrap())
-}
-
-/// Repeats a command that prints no report, because it waits only two seconds for the node.
-fn report(addr: SocketAddr, args: &[&str]) -> String {
-    let has_reply = |text: &String| !text.is_empty() && !text.contains("no reply from");
-    wait_for("a report", || Some(console(addr, args).1).filter(has_reply))
 }
 
 #[test]
@@ -168,57 +104,6 @@ fn a_node_shows_how_it_is() {
     node.shutdown();
     // A child that another test is starting may still have the listener.
     wait_for("the port is closed", || TcpStream::connect(addr).is_err());
-}
-
-#[test]
-fn every_view_follows_slot_ownership() {
-    let directory = test_support::temp_dir();
-    let config = config(directory.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    let node = Node::start(&config).unwrap();
-    let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
-    let admin = |words: &str| retry_at(client, &format!("FLARE.ADMIN {words}"));
-    let state = || serde_json::from_str::<serde_json::Value>(&get(addr, "/v1/state").1).unwrap();
-    admin("CREATE 3 1");
-    admin("CREATE 4 1");
-    admin("HANDOFF 1 100 199 3");
-    wait_for("the slots move", || {
-        let state = state();
-        state["groups"][2]["slots"] == json!([[100, 199]]) && state["slots_in_transit"] == json!([])
-    });
-    // Group 5 never gets a leader, because node 9 is silent. This handoff keeps running.
-    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    admin(&format!("NODE 9 1 {} -", silent.local_addr().unwrap()));
-    admin("CREATE 5 1 9");
-    admin("HANDOFF 2 16000 16383 5");
-    wait_for("the handoff is listed", || state()["handoffs"][0]["to"] == 5);
-
-    let state = state();
-    let slots =
-        |place: usize| ["slots", "first_slot", "last_slot"].map(|k| &state["groups"][place][k]);
-    assert_eq!(json!(slots(0)), json!([[[0, 99], [200, 8191]], 0, 99]));
-    assert_eq!(json!(slots(3)), json!([[], 1, 0]));
-    assert_eq!(state["ok"], true, "a group without slots needs no leader");
-
-    let run = |args: &[&str]| report(addr, args);
-    let assert_has = |text: String, expected: &[&str]| {
-        expected.iter().for_each(|part| assert!(text.contains(part), "no {part} in\n{text}"));
-    };
-    let metrics = ["flaredb_handoffs 1\n", "_slots_in_transit 0\n", "_cluster_groups 5\n"];
-    assert_has(get(addr, "/metrics").1, &metrics);
-    let info = [
-        "group1:slots=0-99,leader=1,core=0,keys=0,ranges=0-99;200-8191\r",
-        "group4:slots=none,",
-        "handoff2:to=5,ranges=16000-16383,percent=",
-    ];
-    assert_has(connect(client).run("INFO groups handoffs").to_string(), &info);
-    assert_has(run(&["status"]), &["group 2 -> 5: copying", "group 5 (slots none) has no leader"]);
-    let top = ["handoff group 2 -> 5", "slots 16000-16383", "0-99,200-8191"];
-    assert_has(run(&["top", "--once", "--every", "50ms"]), &top);
-    match rendered(addr) {
-        None => test_support::skip("chromium is not installed"),
-        Some(page) => assert_has(page, &["<td>0–99, 200–8191</td>", "<td>2 → 5</td>"]),
-    }
-    node.shutdown();
 }
 
 #[test]

@@ -4,10 +4,10 @@ use test_support::process::run;
 use test_support::resp::ask;
 use test_support::wait::wait_for;
 
-use crate::repair::wait_until_witnessed;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 use crate::support::node::attribute;
+use crate::support::repair::wait_until_witnessed;
 use crate::support::tools::flaredb;
 
 /// Enough keys to reach every group.

@@ -16,6 +16,7 @@ use test_support::wait::wait_for;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 use crate::support::files::{files_of_type, flip_bit, offset_of, paths_below};
+use crate::support::repair::{wait_until_redundant, wait_until_witnessed};
 use crate::support::tools::flaredb;
 
 const GROUPS: usize = 3;
@@ -47,33 +48,8 @@ fn start_all(cluster: &mut Cluster, action: &str) {
     (1..=3).for_each(|node| wait_until_witnessed(cluster, node));
 }
 
-/// Waits until both peers have stored the current incarnation of `node`.
-pub(crate) fn wait_until_witnessed(cluster: &Cluster, node: usize) {
-    let identity = fs::read_to_string(cluster.data(node).join("NODE")).unwrap();
-    let incarnation = identity.lines().find_map(|line| line.strip_prefix("incarnation ")).unwrap();
-    wait_for("the peers store the incarnation", || {
-        (1..=3).filter(|peer| *peer != node).all(|peer| {
-            let stored = fs::read_to_string(cluster.data(peer).join("INCARNATIONS")).unwrap();
-            stored.contains(&format!("peer {node} {incarnation}\n"))
-        })
-    });
-}
-
 fn reports(cluster: &Cluster, node: usize) -> Vec<GroupReport> {
     cluster.replicas(node).unwrap()
-}
-
-/// Waits until every group has three running voters that hold all of its leader's entries.
-pub(crate) fn wait_until_redundant(cluster: &Cluster) {
-    wait_for("every group has three up-to-date replicas", || {
-        let all: Vec<GroupReport> = (1..=3).flat_map(|node| reports(cluster, node)).collect();
-        let is_complete = |leader: &&GroupReport| {
-            let is_current = |r: &&GroupReport| r.group == leader.group && r.applied >= leader.last;
-            let current = all.iter().filter(|r| !r.stopped).filter(is_current).count();
-            leader.established && leader.conf.voters.len() == 3 && current == 3
-        };
-        all.iter().filter(is_complete).count() == cluster.layout.groups
-    });
 }
 
 fn value(prefix: &str, n: usize, bytes: usize) -> String {

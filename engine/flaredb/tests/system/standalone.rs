@@ -2,15 +2,11 @@
 
 mod access;
 mod batches;
-mod clients;
 mod contention;
 mod databases;
 mod failover;
-mod groups;
 mod keyspace;
 mod notifications;
-mod output_limit;
-mod overload;
 mod routing;
 mod users;
 

@@ -1,8 +1,6 @@
 //! Rolling upgrades under load, which also introduce a cluster secret. Without `OLD_BIN_DIR`, only
 //! the secret is new.
 
-mod read_leases;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

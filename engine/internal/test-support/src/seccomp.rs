@@ -1,4 +1,4 @@
-//! Makes system calls fail. This needs no privileges, so tests of both tiers can use it.
+//! Makes system calls fail. This needs no privileges, so tests of all tiers can use it.
 
 use std::io;
 

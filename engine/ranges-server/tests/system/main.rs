@@ -8,10 +8,8 @@ mod dev;
 mod event_source;
 mod expiry;
 mod extensions;
-mod history;
 mod limits;
 mod node;
-mod pods;
 mod scans;
 mod secured;
 #[path = "../../src/bin/range-store/service.rs"]

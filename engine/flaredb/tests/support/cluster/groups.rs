@@ -125,6 +125,11 @@ impl Cluster {
         keys.filter(move |key| led.iter().any(|slots| slots.contains(&slot(key))))
     }
 
+    /// Returns a key that a node leads, which is different for every `number`.
+    pub(crate) fn key_led_by(&self, node: usize, number: usize) -> String {
+        self.keys_led_by(node, &format!("key-{number}")).next().unwrap()
+    }
+
     /// The node that leads most groups, and those groups.
     pub(crate) fn busiest_leader(&self) -> (usize, BTreeMap<u64, GroupInfo>) {
         let groups = self.groups(1).unwrap();

@@ -1,28 +1,13 @@
-//! Restores, backups for other servers, and oversized values.
+//! Restores, and oversized values.
 
-use std::io::Write as _;
-use std::process::Stdio;
-
-use test_support::resp::{Redis, command, text};
+use test_support::resp::{command, text};
 
 use super::*;
 use crate::support::node::info_number;
+use crate::support::site::restore;
 
 /// Has every type, a consumer group, another database, a function library and a module's value.
 const MIXED: &[u8] = include_bytes!("../../rdb/redis-8.8.rdb");
-
-/// Restores `dump` from a file (`dump.rdb`), standard input (`-`) or a pipe (`/dev/stdin`).
-fn restore(site: &Site, source: &str, dump: &[u8], flags: &[&str]) -> (i32, String) {
-    fs::write(site.path("dump.rdb"), dump).unwrap();
-    let mut restore = flaredb_in(site.dir.path());
-    restore.args(["restore", "--at", &site.client.to_string(), source]).args(flags);
-    restore.env("TMPDIR", site.dir.path()).stdin(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = restore.spawn().unwrap();
-    // It need not read all of its input.
-    let _ = child.stdin.take().unwrap().write_all(dump);
-    let output = child.wait_with_output().unwrap();
-    (output.status.code().unwrap(), tools::text(&output))
-}
 
 #[test]
 fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
@@ -176,53 +161,6 @@ fn restore_reads_old_versions_and_one_database_on_request() {
     let (code, output) = restore(&site, "dump.rdb", dump, &["--database", "16"]);
     shows(&output, "restored 1 keys");
     assert_eq!((code, site.call("GET a"), site.call("GET b")), (0, Reply::Nil, text("2")));
-}
-
-/// Starts `server` on the site's `dump.rdb`. Returns the replies to `commands` if the file loads.
-fn load(site: &Site, server: &Path, commands: &[&[&str]]) -> Option<Vec<Reply>> {
-    let mut redis = Redis::start_program(server, "");
-    fs::copy(site.path("dump.rdb"), redis.dump_file()).unwrap();
-    redis.try_restart().then(|| commands.iter().map(|c| ask(redis.address(), c).unwrap()).collect())
-}
-
-#[test]
-fn backups_load_in_the_servers_that_they_name() {
-    let site = Site::new();
-    let _node = site.start(flaredb(), "");
-    let servers = tools::rdb_servers();
-    let expiry: &[&str] = &["HPEXPIRETIME", "h", "FIELDS", "2", "a", "b"];
-    let expected = Reply::List(vec![Reply::Integer(33_000_000_000_000), Reply::Integer(-1)]);
-    site.call("HSET h a 1 b 2");
-    // The first versions of Redis and of Valkey that load the file.
-    let (any, never) = ((5, 0), (u32::MAX, 0));
-    for (has_ttl, encoding, claim, redis, valkey) in [
-        (false, "redis", "loads in FlareDB, Redis 5 or later, and Valkey", any, any),
-        (true, "drop", "dropped the field TTLs of 1 hashes", any, any),
-        (true, "redis", "loads only in FlareDB and Redis 7.4 or later", (7, 4), never),
-        (true, "valkey", "loads in FlareDB and Valkey 9 or later", never, (9, 0)),
-    ] {
-        if has_ttl {
-            site.call("HPEXPIREAT h 33000000000000 FIELDS 1 a");
-        }
-        let mut backup = flaredb_in(site.dir.path());
-        backup.args(["backup", "dump.rdb", "--field-ttl", encoding]);
-        shows(&run(backup.args(["--at", &site.client.to_string()])).1, claim);
-        let keeps_ttl = has_ttl && encoding != "drop";
-        for server in &servers {
-            let (_, banner) = run(Command::new(server).arg("--version"));
-            let mut numbers = banner.split_once("v=").unwrap().1.split('.').map(str::parse::<u32>);
-            let version = (numbers.next().unwrap().unwrap(), numbers.next().unwrap().unwrap());
-            let first = if banner.starts_with("Valkey") { valkey } else { redis };
-            let replies = load(&site, server, &[&["HGET", "h", "a"], expiry]);
-            println!("  {} {version:?}: loads: {}", &banner[..6], replies.is_some());
-            assert_eq!(replies.is_some(), version >= first, "{banner}");
-            assert!(replies.is_none_or(|r| r[0] == text("1") && (r[1] == expected) == keeps_ttl));
-        }
-        let dump = fs::read(site.path("dump.rdb")).unwrap();
-        site.call("DEL h");
-        assert_eq!(restore(&site, "dump.rdb", &dump, &["--replace"]).0, 0);
-        assert_eq!(site.connect().call(expiry).unwrap() == expected, keeps_ttl);
-    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! How plain clients and operators get along without one node: SIGTERM, Sentinel, HAProxy and the
-//! view of the whole cluster.
+//! How plain clients and operators get along without one node: SIGTERM, HAProxy and the view of the
+//! whole cluster.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -68,38 +68,6 @@ fn after_sigterm_each_command_is_served_or_not_taken() {
     for (client, thread) in clients.into_iter().enumerate() {
         assert_eq!(thread.join().unwrap(), stored(client), "client {client}");
     }
-}
-
-/// Runs a client that kills the node that it has been given, and must then write again.
-fn survives_with_sentinel(mut client: Command) {
-    let mut cluster = prepare().started();
-    let sentinel = |words: &[&str]| ask(cluster.standalone_addr(1), words).unwrap();
-    wait_for("it knows the others", || {
-        sentinel(&["SENTINEL", "SENTINELS", "mymaster"]).list().len() == 2
-    });
-    assert_eq!(sentinel(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other"]), Reply::Nil);
-    client.args(cluster.layout.standalone.iter().map(|addr| addr.port().to_string()));
-    tools::try_run(&mut client, "").unwrap();
-    assert_eq!((1..=3).filter(|node| cluster.process(*node).is_running()).count(), 2);
-}
-
-#[test]
-fn redis_py_with_sentinel_survives_the_loss_of_its_node() {
-    let Some(client) = tools::redis_py("libraries/sentinel/client.py") else { return };
-    survives_with_sentinel(client);
-}
-
-#[test]
-fn ioredis_with_sentinel_survives_the_loss_of_its_node() {
-    let Some(client) = tools::ioredis("libraries/sentinel/client.js") else { return };
-    survives_with_sentinel(client);
-}
-
-#[test]
-fn ioredis_reads_from_a_replica_and_survives_its_loss() {
-    let Some(mut client) = tools::ioredis("libraries/sentinel/client.js") else { return };
-    client.env("ROLE", "slave");
-    survives_with_sentinel(client);
 }
 
 #[test]

@@ -1,10 +1,9 @@
 //! The memory limit holds for every write through every node, and is reported.
 
-use test_support::process::resident_bytes;
 use test_support::resp::{Connection, connect};
 
 use super::*;
-use crate::support::node::{info_field, info_number, wait_until_up};
+use crate::support::node::{info_field, wait_until_up};
 
 const SET_BOTH: &str = "redis.call('set', KEYS[1], 1) return redis.call('set', KEYS[2], 1)";
 
@@ -159,35 +158,4 @@ fn the_memory_limit_is_reported_before_and_when_it_is_reached() {
     assert!(error_of(nodes.cluster.client(1), &["MSET", "a", "1", "b", "1"]).contains("OOM"));
     nodes.cluster.kill(2);
     wait_for_full_nodes(&nodes, 1, "");
-}
-
-#[test]
-fn every_replica_frees_flushed_keys_without_further_writes() {
-    const ROUND_BYTES: u64 = 48 << 20;
-    let mut cluster = Cluster::prepare("memory-flush").with_standalone();
-    cluster.layout.snapshot_log_bytes = 64 << 20;
-    let nodes = Monitored::start(cluster, &[]);
-    let client = &mut connect(nodes.cluster.standalone_addr(1));
-    let resident = |node| resident_bytes(nodes.cluster.pid(node));
-    let mut after_first_round = None;
-    for group in 1..=6 {
-        // Short entries with long values stay out of the log and its cache.
-        let tag = nodes.cluster.key_of(group);
-        let set = |n| format!("SETRANGE {{{tag}}}{n} {} v", ROUND_BYTES / 2048);
-        let writes = Vec::from_iter((0..2048).map(set));
-        for writes in writes.chunks(64) {
-            let writes = Vec::from_iter(writes.iter().map(String::as_str));
-            let replies = pipeline(client, &[&["MULTI"], &writes[..], &["EXEC"]].concat());
-            assert_eq!(replies[65].matches("Integer").count(), 64, "{replies:?}");
-        }
-        assert!(call(client, "FLUSHALL").contains("OK"));
-        wait_for("the memory is no longer counted", || {
-            let used = |node| info_number(nodes.cluster.client(node), "used_memory_dataset");
-            (1..=3).all(|node| used(node) < 1 << 20)
-        });
-        after_first_round.get_or_insert([1, 2, 3].map(resident));
-    }
-    for (node, first) in (1..).zip(after_first_round.unwrap()) {
-        assert!(resident(node) < first + 2 * ROUND_BYTES, "{first} grew to {}", resident(node));
-    }
 }

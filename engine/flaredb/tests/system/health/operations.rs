@@ -44,36 +44,3 @@ fn password_files_serve_node_and_tools_and_the_state_shows_its_operation() {
             && state["backup"]["age_seconds"].is_u64()
     });
 }
-
-#[test]
-fn the_page_names_the_cluster_and_its_hosts_and_an_autopilot_without_a_quorum() {
-    let mut nodes = Monitored::start(Cluster::prepare("orders").with_groups(1), &[]);
-    nodes.cluster.retry_admin(1, "autopilot on");
-    // Node 1 learns the name from node 2 itself.
-    let (command, client) = (nodes.command(2), nodes.cluster.client(2));
-    let path = command.get_args().last().unwrap();
-    let named = format!("localhost:{}", client.port());
-    let text = std::fs::read_to_string(path).unwrap().replace(&client.to_string(), &named);
-    std::fs::write(path, text).unwrap();
-    nodes.cluster.kill(2);
-    nodes.cluster.run(2, command);
-
-    let state = |nodes: &Monitored| -> Value {
-        serde_json::from_str(&nodes.get(1, "/v1/state").1).unwrap_or_default()
-    };
-    wait_for("the state has the name, and an autopilot that is on", || {
-        let state = state(&nodes);
-        state["nodes"][1]["hostname"] == "localhost"
-            && state["autopilot"]["enabled"] == true
-            && state["autopilot"]["group_without_quorum"].is_null()
-    });
-    [2, 3].into_iter().for_each(|node| nodes.cluster.kill(node));
-    wait_for("the quorum is lost", || state(&nodes)["autopilot"]["group_without_quorum"] == 1);
-    let Some(page) = crate::http::rendered(nodes.http[0]) else {
-        return test_support::skip("chromium is not installed");
-    };
-    let autopilot = ">unavailable: it changes nothing until group 1 has a quorum";
-    for part in [">cluster orders, node 1<", "2 (localhost, ", autopilot] {
-        assert!(page.contains(part), "{part}: {page}");
-    }
-}

@@ -5,11 +5,11 @@ use std::thread;
 
 use test_support::resp::{Reply, slot};
 
-use super::assert_no_locks;
-use super::client::{Client, Request, ok};
 use crate::support::background::StopOnDrop;
 use crate::support::client::Outcome;
 use crate::support::cluster::Cluster;
+use crate::support::transactions::assert_no_locks;
+use crate::support::transactions::client::{Client, Request, ok};
 
 const CONTENDERS: u64 = 64;
 /// Every client must complete this many requests while all the others keep sending.

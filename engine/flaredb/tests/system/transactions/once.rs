@@ -5,10 +5,10 @@ use std::thread;
 
 use test_support::resp::Reply;
 
-use super::client::{Client, Request};
 use crate::support::background::StopOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::cluster::groups::key_in;
+use crate::support::transactions::client::{Client, Request};
 
 /// The slots of each of the two groups form this many ranges.
 const RANGES: u16 = 4;

@@ -3,9 +3,9 @@
 use test_support::resp::{Reply, connect, slot};
 use test_support::wait::wait_for;
 
-use super::client::{Client, Request};
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
+use crate::support::transactions::client::{Client, Request};
 
 const SESSIONS: usize = 2000;
 const REPLY_BYTES: usize = 1000;

@@ -2,8 +2,8 @@
 
 use test_support::resp::Reply;
 
-use super::client::{Client, Request, keys, ok};
 use crate::support::cluster::Cluster;
+use crate::support::transactions::client::{Client, Request, keys, ok};
 
 #[test]
 fn a_released_lock_aborts_its_watcher_after_a_split_and_restarts() {

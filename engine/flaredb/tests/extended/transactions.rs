@@ -1,0 +1,4 @@
+//! Cross-slot transactions on three real nodes.
+
+mod limits;
+mod soak;
