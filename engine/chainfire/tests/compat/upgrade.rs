@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use chainfire::api::{MoveLeaderRequest, RangeResponse};
 use serde_json::json;
+use test_support::http;
 use test_support::release;
 use test_support::settings::scaled;
 use test_support::upgrade::{Nodes, Upgrade, secret_setting};
@@ -20,7 +21,6 @@ use tokio::task::JoinHandle;
 use crate::support::client::{Client, range_of};
 use crate::support::cluster::Kind::ChainFire;
 use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM, base64};
-use crate::support::{post, try_http};
 
 #[derive(Default)]
 struct Load {
@@ -109,7 +109,8 @@ async fn move_leader(nodes: &Cluster, member: usize) {
 
 async fn add_role(node: SocketAddr, name: &str) {
     wait_for_async("the cluster accepts a role", async || {
-        let (code, reply) = post(node, "/v3/auth/role/add", &format!(r#"{{"name":"{name}"}}"#));
+        let (code, reply) =
+            http::post("/v3/auth/role/add", &format!(r#"{{"name":"{name}"}}"#)).send(node).unwrap();
         code == 200 || reply.contains("already exists")
     })
     .await;
@@ -174,8 +175,8 @@ impl Nodes for Loaded<'_> {
     fn is_serving(&self, node: usize, timeout: Duration) -> bool {
         let body = json!({ "key": base64("probe") }).to_string();
         ["range", "put"].into_iter().any(|call| {
-            let head = format!("POST /v3/kv/{call} HTTP/1.0");
-            matches!(try_http(self.nodes.clients[node - 1], &head, &body, timeout), Ok((200, _)))
+            let request = http::post(&format!("/v3/kv/{call}"), &body).timeout(timeout);
+            matches!(request.send(self.nodes.clients[node - 1]), Ok((200, _)))
         })
     }
 }

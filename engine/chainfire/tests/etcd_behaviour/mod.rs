@@ -3,6 +3,7 @@
 
 use chainfire::api::WatchResponse;
 use serde_json::json;
+use test_support::http;
 use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::on_server;
@@ -78,9 +79,9 @@ fn member_without_quorum_answers_local_requests() {
         assert_eq!(cluster.page(0, "/health").0, 503);
         // Without the header these succeed, so the error is not that of a timeout.
         for path in ["kv/range", "cluster/member/list", "maintenance/status", "watch"] {
-            let head = format!("POST /v3/{path} HTTP/1.0\r\nGrpc-Metadata-hasleader: true");
             let body = if path == "kv/range" { range.to_string() } else { "{}".to_owned() };
-            let (code, text) = cluster.http(0, &head, &body);
+            let request = http::post(&format!("/v3/{path}"), &body);
+            let (code, text) = cluster.send(0, &request.header("Grpc-Metadata-hasleader", "true"));
             assert!(code == 503 && text.contains("etcdserver: no leader"), "{path}: {code} {text}");
         }
         if kind == ChainFire {

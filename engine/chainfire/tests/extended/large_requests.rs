@@ -5,10 +5,10 @@ use std::time::Duration;
 use chainfire::api::request_op::Request;
 use chainfire::api::response_op::Response;
 use chainfire::api::*;
+use test_support::http;
 use test_support::process::peak_bytes;
 
 use crate::support::client::{range_of, txn_of};
-use crate::support::post;
 use crate::support::server::LocalServer;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,7 +25,7 @@ async fn a_request_in_json_takes_a_few_times_its_length() {
     ];
     for text in texts {
         let before = peak_bytes(std::process::id());
-        let (code, _) = post(address, "/v3/kv/txn", &text);
+        let (code, _) = http::post("/v3/kv/txn", &text).send(address).unwrap();
         assert!(code == 200 || code == 400, "{code}");
         let more = peak_bytes(std::process::id()) - before;
         assert!(more < 100 << 20, "{} took {more} bytes", &text[..40]);

@@ -18,10 +18,9 @@ impl Cluster {
         path: &str,
         body: Value,
     ) -> Result<Value, String> {
-        let header = if token.is_empty() { "X-None" } else { "Authorization" };
-        let head = format!("POST /v3/{path} HTTP/1.0\r\n{header}: {token}");
+        let headers = if token.is_empty() { &[][..] } else { &[("Authorization", token)] };
         let is_transient = |e: &String| e.is_empty() || e.contains("leader") || e.contains("timed");
-        wait_for(path, || match self.post(member, &head, &body) {
+        wait_for(path, || match self.call_with(member, path, headers, &body) {
             Err(error) if is_transient(&error) => Err(error),
             result => Ok(result),
         })

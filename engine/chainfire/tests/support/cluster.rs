@@ -8,12 +8,13 @@ use std::process::{Command, Output};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chainfire::{Config, Server};
 use serde_json::{Value, json};
+use test_support::http;
 use test_support::process::{Process, run};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
+use super::addresses;
 use super::client::Client;
-use super::{addresses, try_http};
 
 /// The server under test. Set `CHAINFIRE_BIN` to an absolute path to test another build.
 pub(crate) const PROGRAM: &str = match option_env!("CHAINFIRE_BIN") {
@@ -278,14 +279,13 @@ impl Cluster {
         Client::connect(self.clients[member]).await.unwrap()
     }
 
-    /// Returns the status code and body, or code 0 if the member is down. `head` is the request
-    /// line and any headers.
-    pub(crate) fn http(&self, member: usize, head: &str, body: &str) -> (u16, String) {
-        try_http(self.clients[member], head, body, TIMEOUT).unwrap_or_default()
+    /// Returns the status code and body, or code 0 if the member is down.
+    pub(crate) fn send(&self, member: usize, request: &http::Request) -> (u16, String) {
+        request.send(self.clients[member]).unwrap_or_default()
     }
 
     pub(crate) fn page(&self, member: usize, path: &str) -> (u16, String) {
-        self.http(member, &format!("GET {path} HTTP/1.0"), "")
+        self.send(member, &http::get(path))
     }
 
     pub(crate) fn metric(&self, member: usize, name: &str) -> Option<u64> {
@@ -300,7 +300,7 @@ impl Cluster {
 
     /// Calls the gateway, and returns the response or the error message.
     pub(crate) fn call(&self, member: usize, path: &str, request: &Value) -> Result<Value, String> {
-        self.post(member, &format!("POST /v3/{path} HTTP/1.0"), request)
+        self.call_with(member, path, &[], request)
     }
 
     /// Calls a method of `cluster/member`. etcd drops a change without a reply if it arrives just
@@ -311,18 +311,26 @@ impl Cluster {
         verb: &str,
         request: &Value,
     ) -> Result<Value, String> {
-        let head = format!("POST /v3/cluster/member/{verb} HTTP/1.0");
+        let path = format!("cluster/member/{verb}");
         if self.kind == Kind::ChainFire {
-            return self.post(member, &head, request);
+            return self.call(member, &path, request);
         }
         wait_for("etcd replies", || {
-            let result = self.post(member, &format!("{head}\r\nGrpc-Timeout: 10S"), request);
+            let result = self.call_with(member, &path, &[("Grpc-Timeout", "10S")], request);
             (!result.as_ref().is_err_and(|it| it.contains("deadline exceeded"))).then_some(result)
         })
     }
 
-    pub(crate) fn post(&self, member: usize, head: &str, request: &Value) -> Result<Value, String> {
-        let (code, body) = self.http(member, head, &request.to_string());
+    /// Like [`Self::call`], with these headers.
+    pub(crate) fn call_with(
+        &self,
+        member: usize,
+        path: &str,
+        headers: &[(&str, &str)],
+        request: &Value,
+    ) -> Result<Value, String> {
+        let request = http::post(&format!("/v3/{path}"), &request.to_string()).headers(headers);
+        let (code, body) = self.send(member, &request);
         let response: Value = serde_json::from_str(&body).map_err(|_| body)?;
         if code == 200 {
             Ok(response)
@@ -415,7 +423,7 @@ impl Cluster {
 
     /// Makes a ChainFire member take a snapshot, and returns the backup.
     pub(crate) fn snapshot(&self, member: usize) -> Vec<u8> {
-        let (code, body) = self.http(member, "POST /v3/maintenance/snapshot HTTP/1.0", "{}");
+        let (code, body) = self.send(member, &http::post("/v3/maintenance/snapshot", "{}"));
         assert_eq!(code, 200, "{body}");
         let blob = |line: &str| {
             let part: Value = serde_json::from_str(line).unwrap();

@@ -1,4 +1,4 @@
-//! Shared by the tests of whole nodes: a state machine, node set-up and an HTTP client.
+//! Shared by the tests of whole nodes: a state machine and the set-up of nodes.
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
@@ -138,41 +138,6 @@ pub(crate) async fn items(node: &RaftNode<List>) -> Vec<Bytes> {
 pub(crate) async fn leader(nodes: &[RaftNode<List>]) -> usize {
     let leads = |node: &RaftNode<List>| node.status().leader == Some(node.status().node);
     wait_for_async("a node leads", async || nodes.iter().position(leads)).await
-}
-
-/// Returns the status code and body of the response. `head` is the request line and any headers.
-pub(crate) fn http(address: SocketAddr, head: &str, body: &str) -> (u16, String) {
-    try_http(address, head, body, TIMEOUT).unwrap_or_else(|error| panic!("{head}: {error}"))
-}
-
-/// Like [`http`], but returns an error if the server is down, or silent for `timeout`.
-pub(crate) fn try_http(
-    address: SocketAddr,
-    head: &str,
-    body: &str,
-    timeout: Duration,
-) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(timeout))?;
-    let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes())?;
-    let response = io::read_to_string(stream)?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    Ok((code.ok_or(io::ErrorKind::InvalidData)?, body.to_owned()))
-}
-
-/// Posts a body with HTTP/1.0, whose responses have no chunks.
-pub(crate) fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
-    http(address, &format!("POST {path} HTTP/1.0"), body)
-}
-
-/// Like [`post`], but leaves the response unread.
-pub(crate) fn posting(address: SocketAddr, path: &str, body: &str) -> TcpStream {
-    let mut stream = test_support::connect(address);
-    let length = body.len();
-    write!(stream, "POST {path} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
-    stream
 }
 
 /// Makes an engine cheap to start: it neither calibrates its disk nor fills large segments.

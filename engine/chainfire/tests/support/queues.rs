@@ -4,17 +4,19 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
+use test_support::http;
 use test_support::wait::wait_for;
 
 use super::cluster::{Cluster, base64, number};
-use super::posting;
 
 /// A request whose response is still to come. Dropping it cancels the request.
 pub(crate) struct Pending(BufReader<TcpStream>);
 
 impl Pending {
     pub(crate) fn start(cluster: &Cluster, path: &str, request: &Value) -> Self {
-        let stream = posting(cluster.clients[0], &format!("/v3/{path}"), &request.to_string());
+        let stream = http::post(&format!("/v3/{path}"), &request.to_string())
+            .open(cluster.clients[0])
+            .unwrap();
         Self(BufReader::new(stream))
     }
 

@@ -11,6 +11,7 @@ use std::{fs, thread};
 
 use chainfire::api::LeaseRevokeRequest;
 use serde_json::{Value, json};
+use test_support::http;
 use test_support::modes::assert_private;
 use test_support::process::run;
 use test_support::release::{self, Release, THIRD};
@@ -20,14 +21,13 @@ use test_support::wait::{wait_for, wait_for_async};
 use crate::support::client::{Client, Failure};
 use crate::support::cluster::Kind::ChainFire;
 use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, salvage};
-use crate::support::post;
 
 fn assert_content(release: Release, nodes: &Cluster) {
     for (member, &client) in nodes.clients.iter().enumerate() {
         for line in release.lines("content.jsonl") {
             let (path, request, expected): (String, Value, Value) =
                 serde_json::from_str(&line).unwrap();
-            let (_, reply) = post(client, &path, &request.to_string());
+            let (_, reply) = http::post(&path, &request.to_string()).send(client).unwrap();
             let reply: Value = serde_json::from_str(&reply).unwrap();
             for (field, value) in expected.as_object().unwrap() {
                 assert_eq!(&reply[field], value, "node {}: {path} {request}: {reply}", member + 1);
@@ -39,7 +39,7 @@ fn assert_content(release: Release, nodes: &Cluster) {
 async fn log_in(node: SocketAddr, user: &str) -> Client {
     let request = json!({ "name": user, "password": format!("{user}-password") }).to_string();
     let token = wait_for("the user logs in", || {
-        let (_, reply) = post(node, "/v3/auth/authenticate", &request);
+        let (_, reply) = http::post("/v3/auth/authenticate", &request).send(node).unwrap();
         let parsed: Value = serde_json::from_str(&reply).unwrap();
         parsed["token"].as_str().map(str::to_owned).ok_or(reply)
     });

@@ -9,6 +9,7 @@ use chainfire::api::{LeaseKeepAliveRequest, SnapshotResponse, WatchResponse};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::json;
 use test_support::certs::Authority;
+use test_support::http;
 use test_support::process::run;
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -20,10 +21,6 @@ use crate::support::cluster::{Cluster, base64, etcdctl, has_etcd, salvage};
 const INVALID: &str = "etcdserver: invalid auth token";
 const BEHIND: &str = "has not applied the latest change";
 const UNANSWERED: &str = "the leader or a majority does not answer";
-
-fn head_with_token(path: &str, token: &str) -> String {
-    format!("POST /v3/{path} HTTP/1.0\r\ntoken: {token}")
-}
 
 impl Cluster {
     /// Deletes the user `app`, whose token the member has accepted, after `fault`.
@@ -45,10 +42,9 @@ impl Cluster {
 
     /// Returns the error of the first serializable read that a member answers, unless it is served.
     fn local_read_error(&self, member: usize, token: &str) -> Option<String> {
-        let head = head_with_token("kv/range", token);
         let range = json!({ "key": base64("key"), "serializable": true });
         wait_for("the member answers", || {
-            let error = self.post(member, &head, &range).err();
+            let error = self.call_with(member, "kv/range", &[("token", token)], &range).err();
             (error.as_deref() != Some("")).then_some(error)
         })
     }
@@ -164,7 +160,7 @@ fn follower_whose_disk_hangs_refuses_a_deleted_user_and_can_be_diagnosed() {
         let error = cluster.local_read_error(2, &token).ok_or_else(|| cluster.log(2))?;
         assert!(error.contains(BEHIND), "{error}");
 
-        let call = |path: &str| cluster.post(2, &head_with_token(path, &root), &json!({}));
+        let call = |path: &str| cluster.call_with(2, path, &[("token", &root)], &json!({}));
         for path in ["maintenance/status", "maintenance/alarm", "cluster/member/list"] {
             call(path).unwrap();
             assert_eq!(cluster.call(2, path, &json!({})), Err(ANONYMOUS.to_owned()));
@@ -244,7 +240,7 @@ fn destructive_request_leaves_one_line_with_its_user_and_client() {
     ];
     cluster.call_as(0, &root, "kv/deleterange", json!({ "key": base64("key") })).unwrap();
     for (count, (path, request, command)) in (1..).zip(requests) {
-        let result = cluster.post(0, &head_with_token(path, &root), &request);
+        let result = cluster.call_with(0, path, &[("token", &root)], &request);
         let (log, outcome) = (cluster.log(0), result.err().unwrap_or("ok".to_owned()));
         let lines = Vec::from_iter(log.lines().filter(|it| it.contains("\"root\" client=127.")));
         assert_eq!(lines.len(), count, "{path}");
@@ -258,8 +254,9 @@ fn destructive_request_leaves_one_line_with_its_user_and_client() {
 fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
     let mut cluster = Cluster::start(ChainFire, 1, "");
     cluster.enable("app");
-    let head = head_with_token("maintenance/snapshot", &cluster.login(0, "root"));
-    assert_eq!(cluster.http(0, &head, "{}").0, 200);
+    let backup =
+        http::post("/v3/maintenance/snapshot", "{}").header("token", &cluster.login(0, "root"));
+    assert_eq!(cluster.send(0, &backup).0, 200);
     let token = cluster.login(0, "app");
     cluster.kill(0);
     for secret in [PASSWORD, &token] {
@@ -282,10 +279,11 @@ fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
 fn a_member_without_a_quorum_does_not_back_up_its_users() {
     let mut cluster = Cluster::start(ChainFire, 2, "");
     cluster.enable("app");
-    let head = head_with_token("maintenance/snapshot", &cluster.login(0, "root"));
-    wait_for("a backup", || cluster.http(0, &head, "{}").1.contains("blob"));
+    let backup =
+        http::post("/v3/maintenance/snapshot", "{}").header("token", &cluster.login(0, "root"));
+    wait_for("a backup", || cluster.send(0, &backup).1.contains("blob"));
     cluster.kill(1);
-    let (_, body) = cluster.http(0, &head, "{}");
+    let (_, body) = cluster.send(0, &backup);
     assert!(body.contains("without a quorum") && !body.contains("blob"), "{body}");
 }
 

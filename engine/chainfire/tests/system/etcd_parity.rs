@@ -15,11 +15,11 @@ use chainfire::api::compare::TargetUnion;
 use chainfire::api::request_op::Request;
 use chainfire::api::*;
 use prost::Message;
+use test_support::http;
 use test_support::settings::{scaled, seed};
 
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, Kind};
-use crate::support::http;
 
 const KEYS: [&str; 7] = ["a", "aa", "ab", "b", "c", "d", ""];
 const ENDS: [&str; 6] = ["", "\0", "ab", "b", "c", "z"];
@@ -210,7 +210,7 @@ struct Pair {
 impl Pair {
     /// Returns whether the peer is etcd 3.4, which Debian packages, instead of 3.6.
     fn is_old(&self) -> bool {
-        let (_, version) = http(self.addresses[0], "GET /version HTTP/1.0", "");
+        let (_, version) = http::get("/version").send(self.addresses[0]).unwrap();
         version.contains(r#""etcdserver":"3.4."#)
     }
 }

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use chainfire::api::request_op::Request;
 use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::*;
+use test_support::http;
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -12,7 +13,6 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, Stream
 use crate::support::client::{Failure, Stream, range_of, txn_of, watch_of};
 use crate::support::cluster::{Cluster, Kind};
 use crate::support::server::LocalServer;
-use crate::support::{post, posting};
 
 fn refused<R>(text: &str) -> Result<R, Failure> {
     Err(Failure::Refused(text.to_owned()))
@@ -198,12 +198,13 @@ async fn probes_and_monitors_learn_how_the_node_is() {
 async fn a_watch_in_json_goes_on_line_by_line() {
     let node = LocalServer::start().await;
     let watch = r#"{"create_request":{"key":"YQ=="}}"#;
-    let mut lines = BufReader::new(posting(node.address, "/v3/watch", watch)).lines();
+    let mut lines =
+        BufReader::new(http::post("/v3/watch", watch).open(node.address).unwrap()).lines();
     let mut next = |text: &str| lines.find(|line| line.as_ref().unwrap().contains(text)).unwrap();
     next(r#""created":true"#).unwrap();
     for value in ["MQ==", "Mg=="] {
         let put = format!(r#"{{"key":"YQ==","value":"{value}"}}"#);
-        assert_eq!(post(node.address, "/v3/kv/put", &put).0, 200);
+        assert_eq!(http::post("/v3/kv/put", &put).send(node.address).unwrap().0, 200);
         assert!(next(value).unwrap().starts_with(r#"{"result":{"header":{"#));
     }
 }
@@ -213,7 +214,8 @@ async fn a_stream_in_json_that_fails_at_once_says_so_by_its_code() {
     // The second member never starts, so there is no leader.
     let cluster = Cluster::prepare(Kind::ChainFire, 2, "");
     let _server = cluster.serve(0).await;
-    let (code, text) = post(cluster.clients[0], "/v3/lease/keepalive", r#"{"ID":7}"#);
+    let (code, text) =
+        http::post("/v3/lease/keepalive", r#"{"ID":7}"#).send(cluster.clients[0]).unwrap();
     assert!(code == 503 && text.contains(r#""http_code":503"#), "{code} {text}");
 }
 
@@ -221,7 +223,7 @@ async fn a_stream_in_json_that_fails_at_once_says_so_by_its_code() {
 async fn members_come_and_go_and_a_backup_is_taken_in_json() {
     let node = LocalServer::start().await;
     let json = |path: &str, body: &str| {
-        let (code, text) = post(node.address, path, body);
+        let (code, text) = http::post(path, body).send(node.address).unwrap();
         assert_eq!(code, 200, "{path} {body} {text}");
         serde_json::from_str::<serde_json::Value>(text.lines().next().unwrap()).unwrap()
     };

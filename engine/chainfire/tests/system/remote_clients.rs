@@ -8,6 +8,7 @@ use chainfire::api::WatchResponse;
 use serde_json::json;
 use test_support::certs::Authority;
 use test_support::hosts::Hosts;
+use test_support::http;
 use test_support::process::try_run;
 use test_support::wait::wait_for;
 use tokio::runtime::Runtime;
@@ -74,8 +75,8 @@ impl Site {
             "auth/user/add",
             "auth/enable",
         ] {
-            let head = format!("POST /v3/{path} HTTP/1.0\r\ntoken: {token}");
-            let (code, body) = self.cluster.http(0, &head, "{}");
+            let request = http::post(&format!("/v3/{path}"), "{}").header("token", token);
+            let (code, body) = self.cluster.send(0, &request);
             assert!(code == 403 && body.contains(REMEDY), "{path}: {code} {body}");
         }
         for command in ["get key", "get key --consistency s", "put key new", "user add root:mine"] {
@@ -138,8 +139,8 @@ fn insecure_clients_a_client_ca_and_a_root_password_each_open_the_port() {
     assert!(site.remote("get key").unwrap_err().contains("user name is empty"));
     let refusal = site.remote("--user root:of-the-first-comer get key").unwrap_err();
     assert!(refusal.contains("authentication failed"), "{refusal}");
-    let head = format!("POST /v3/kv/range HTTP/1.0\r\ntoken: {}", site.login());
-    let found = site.cluster.post(0, &head, &json!({ "key": base64("key") })).unwrap();
+    let (token, range) = (site.login(), json!({ "key": base64("key") }));
+    let found = site.cluster.call_with(0, "kv/range", &[("token", &token)], &range).unwrap();
     assert_eq!(found["kvs"][0]["value"], base64("value"));
 }
 
@@ -148,15 +149,15 @@ fn a_web_page_in_a_local_browser_is_no_local_client() {
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     cluster.boot_with(0, std::process::Command::new(PROGRAM));
     cluster.put(0, "key", "value");
-    let read = |headers: &str| {
-        let head = format!("POST /v3/kv/range HTTP/1.0\r\n{headers}");
-        cluster.post(0, &head, &json!({ "key": base64("key") }))
+    let read = |headers: &[(&str, &str)]| {
+        cluster.call_with(0, "kv/range", headers, &json!({ "key": base64("key") }))
     };
-    read("Host: localhost:2379").unwrap();
-    let refusal = read("Host: localhost:2379\r\nOrigin: http://other.example").unwrap_err();
-    assert!(refusal.contains("other sites"), "{refusal}");
+    read(&[("Host", "localhost:2379")]).unwrap();
     let refusal =
-        read("Host: other.example:2379\r\nOrigin: http://other.example:2379").unwrap_err();
+        read(&[("Host", "localhost:2379"), ("Origin", "http://other.example")]).unwrap_err();
+    assert!(refusal.contains("other sites"), "{refusal}");
+    let refusal = read(&[("Host", "other.example:2379"), ("Origin", "http://other.example:2379")])
+        .unwrap_err();
     assert!(refusal.contains(REMEDY), "{refusal}");
 }
 

@@ -5,6 +5,7 @@ mod upgrade;
 use std::fs;
 use std::path::PathBuf;
 
+use test_support::http;
 use test_support::slow_links::SlowLinks;
 use test_support::wait::wait_for;
 
@@ -26,7 +27,7 @@ fn snapshot_without(cluster: &Cluster, absent: usize) {
     for member in running {
         cluster.assert_value(member, "absent", &absent.to_string());
         // `Cluster::snapshot` would also decode the backup, which is slow.
-        assert_eq!(cluster.http(member, "POST /v3/maintenance/snapshot HTTP/1.0", "{}").0, 200);
+        assert_eq!(cluster.send(member, &http::post("/v3/maintenance/snapshot", "{}")).0, 200);
     }
 }
 

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
 
+use test_support::http;
 use test_support::ports::address;
 use test_support::resp::ask;
 use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::http_get;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/flaredb/REFERENCE.md");
 
@@ -38,7 +38,7 @@ fn the_reference_lists_every_command_and_metric() {
     (2..=3).for_each(|node| cluster.start_node(node));
     cluster.wait_until_ready();
     wait_for("metrics are served", || {
-        http_get(web, "/metrics", "").is_ok_and(|(status, _)| status == 200)
+        http::get("/metrics").send(web).is_ok_and(|(status, _)| status == 200)
     });
 
     let docs = ask(cluster.client(1), &["COMMAND", "DOCS"]).unwrap();
@@ -46,7 +46,7 @@ fn the_reference_lists_every_command_and_metric() {
         let group = command[1].list().chunks(2).find(|field| field[0].text() == "group").unwrap();
         (group[1].text(), command[0].text().to_uppercase())
     });
-    let scrape = http_get(web, "/metrics", "").unwrap().1;
+    let scrape = http::get("/metrics").send(web).unwrap().1;
     let metrics = scrape.lines().filter_map(|line| {
         let (name, kind) = line.strip_prefix("# TYPE flaredb_")?.split_once(' ')?;
         Some((kind, name.to_owned()))

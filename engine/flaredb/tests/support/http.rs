@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use flaredb::config::Config;
+use test_support::http;
 use test_support::ports::address;
 use test_support::wait::wait_for;
 
-use super::node::http_get;
 use super::tools::flaredb_command;
 use crate::common::one_node;
 
@@ -23,7 +23,7 @@ pub(crate) fn get(addr: SocketAddr, path: &str) -> (u16, String) {
 
 /// Like [`get`], with this `Host` header.
 pub(crate) fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
-    http_get(addr, path, &format!("Host: {host}\r\n")).unwrap()
+    http::get(path).header("Host", host).send(addr).unwrap()
 }
 
 /// Returns the page's DOM after five seconds of virtual time, or `None` without Chromium.

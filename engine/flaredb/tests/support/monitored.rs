@@ -5,6 +5,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
+use test_support::http;
 use test_support::ports::addresses;
 use test_support::resp::Reply;
 use test_support::wait::wait_for;
@@ -12,7 +13,7 @@ use test_support::wait::wait_for;
 use super::background::repeating;
 use super::client::{ClusterClient, Outcome};
 use super::cluster::Cluster;
-use super::node::{http_get, metric};
+use super::node::metric;
 use super::tools::flaredb;
 
 /// A cluster whose nodes have HTTP ports and log only warnings.
@@ -58,7 +59,7 @@ impl Monitored {
 
     /// Returns the status and body, or status 0 if the node does not reply.
     pub(crate) fn get(&self, node: usize, path: &str) -> (u16, String) {
-        http_get(self.http[node - 1], path, "").unwrap_or_default()
+        http::get(path).send(self.http[node - 1]).unwrap_or_default()
     }
 
     pub(crate) fn wait_until_ready(&self, node: usize) {

@@ -1,8 +1,9 @@
 //! The server's binary, and single requests to a node.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 
+use test_support::http;
 use test_support::resp::{Reply, ask};
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -67,25 +68,9 @@ pub(crate) fn attribute<'a>(pairs: &'a str, separator: char, name: &str) -> Opti
     pairs.trim().split(separator).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Sends an HTTP GET with these header lines, and returns the status and the body.
-pub(crate) fn http_get(
-    address: SocketAddr,
-    path: &str,
-    headers: &str,
-) -> io::Result<(u16, String)> {
-    // HTTP/1.1 requires a host.
-    let version = if headers.contains("Host:") { "1.1\r\nConnection: close" } else { "1.0" };
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(format!("GET {path} HTTP/{version}\r\n{headers}\r\n").as_bytes())?;
-    let response = io::read_to_string(stream)?;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned()))
-}
-
 /// Returns the sample `flaredb_NAME` of `/metrics`, if the node replies and has it.
 pub(crate) fn metric(address: SocketAddr, name: &str) -> Option<u64> {
-    let (_, page) = http_get(address, "/metrics", "").ok()?;
+    let (_, page) = http::get("/metrics").send(address).ok()?;
     let prefix = format!("flaredb_{name} ");
     page.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
 }

@@ -10,6 +10,7 @@ pub mod descriptors;
 pub mod disks;
 pub mod hanging_disk;
 pub mod hosts;
+pub mod http;
 pub mod listing;
 pub mod modes;
 pub mod moving_hosts;

@@ -4,17 +4,18 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
 
+use test_support::http;
 use test_support::ports::port_with;
 use test_support::wait::wait_for;
 
 use crate::node::spawn;
 
-const ACCEPT: &str = "Accept: text/event-stream\r\n";
+const ACCEPT: &[(&str, &str)] = &[("Accept", "text/event-stream")];
 
 /// Returns a response up to its first data, or to the end of its error.
-fn watch(port: u16, parameters: &str, headers: &str) -> String {
-    let mut stream = test_support::connect((Ipv4Addr::LOCALHOST, port).into());
-    write!(stream, "GET /v1/watch/a?{parameters} HTTP/1.0\r\n{headers}\r\n").unwrap();
+fn watch(port: u16, parameters: &str, headers: &[(&str, &str)]) -> String {
+    let request = http::get(&format!("/v1/watch/a?{parameters}")).headers(headers);
+    let stream = request.open((Ipv4Addr::LOCALHOST, port).into()).unwrap();
     let mut response = String::new();
     for line in BufReader::new(stream).lines().map(Result::unwrap) {
         response += &format!("{line}\n");
@@ -43,7 +44,7 @@ fn an_event_source_goes_on_through_an_outage() {
     };
     let response = reconnect();
     assert!(response.contains("event: failed") && response.contains("unavailable"), "{response}");
-    assert!(watch(http, "timeout=1s", "").starts_with("HTTP/1.0 503"));
+    assert!(watch(http, "timeout=1s", &[]).starts_with("HTTP/1.0 503"));
     assert!(watch(http, "query=1", ACCEPT).starts_with("HTTP/1.0 400"));
 
     let _second = start(2);

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use test_support::http;
 
 use super::pair;
-use crate::support;
 
 /// The paths and bodies to post, in order. Keys and values are in Base64.
 const REQUESTS: [(&str, &str); 52] = [
@@ -109,12 +109,12 @@ fn normalize_message(mut value: Value) -> Value {
 /// etcd can leave a membership change that closely follows another without a reply.
 fn post_to_etcd(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
     if path.starts_with("/v3/cluster/member/") {
-        let head = format!("POST {path} HTTP/1.0");
-        if let Ok(reply) = support::try_http(address, &head, body, Duration::from_secs(5)) {
+        let request = http::post(path, body).timeout(Duration::from_secs(5));
+        if let Ok(reply) = request.send(address) {
             return reply;
         }
     }
-    support::post(address, path, body)
+    http::post(path, body).send(address).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +124,7 @@ async fn json_is_answered_as_etcds_gateway_answers() {
     for (path, body) in REQUESTS.into_iter().chain(LENIENT.into_iter().filter(|_| pair.is_old())) {
         let [etcd, chainfire] = pair.addresses;
         let theirs = normalize(post_to_etcd(etcd, &format!("/v3/{path}"), body));
-        let ours = normalize(support::post(chainfire, &format!("/v3/{path}"), body));
+        let ours = normalize(http::post(&format!("/v3/{path}"), body).send(chainfire).unwrap());
         if ours != theirs {
             differences.push(format!("{path} {body}\nours   {ours:?}\ntheirs {theirs:?}"));
         }

@@ -2,9 +2,10 @@
 
 use chainfire::api::PutRequest;
 use serde_json::{Value, json};
+use test_support::http;
 use test_support::wait::wait_for_async;
 
-use super::{http, pair};
+use super::pair;
 use crate::support::client::Failure;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +19,7 @@ async fn oversized_put_gets_the_error_of_etcd() {
     }
     let body = json!({ "key": "YQ==", "value": "eHh4".repeat(1_100_000) }).to_string();
     for address in pair.addresses {
-        let (code, text) = http(address, "POST /v3/kv/put HTTP/1.0", &body);
+        let (code, text) = http::post("/v3/kv/put", &body).send(address).unwrap();
         assert!(code == 429 && text.contains("received message larger than max"), "{code} {text}");
     }
 }
@@ -44,17 +45,17 @@ async fn version_status_and_probes_are_those_of_etcd_3_6() {
         ("downgradeInfo", json!({})),
     ];
     for address in pair.addresses.into_iter().skip(usize::from(pair.is_old())) {
-        let page = |route: &str| http(address, &format!("{route} HTTP/1.0"), "");
-        let parsed = |route| serde_json::from_str::<Value>(&page(route).1).unwrap();
+        let page = |path: &str| http::get(path).send(address).unwrap();
+        let parsed = |(_, body): (u16, String)| serde_json::from_str::<Value>(&body).unwrap();
         // etcd sets its storage version some time after its start.
-        wait_for_async("the version is set", async || parsed("GET /version") == version).await;
-        let found = parsed("POST /v3/maintenance/status");
+        wait_for_async("the version is set", async || parsed(page("/version")) == version).await;
+        let found = parsed(http::post("/v3/maintenance/status", "").send(address).unwrap());
         status.iter().for_each(|(key, value)| assert_eq!(&found[key], value));
         for path in ["/livez/serializable_read", "/readyz/linearizable_read", "/readyz/non_learner"]
         {
-            let passes = async || page(&format!("GET {path}")) == (200, "ok\n".to_owned());
+            let passes = async || page(path) == (200, "ok\n".to_owned());
             wait_for_async(path, passes).await;
         }
-        assert_eq!(page("GET /livez/linearizable_read").0, 404);
+        assert_eq!(page("/livez/linearizable_read").0, 404);
     }
 }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
+use test_support::http;
 
 use super::gateway::normalize;
-use super::{http, pair};
+use super::pair;
 
 fn expand(body: &str) -> String {
     let part = |(index, text): (usize, &str)| match index % 2 {
@@ -27,12 +28,12 @@ async fn run(script: &str) {
         let [user, path, body] = Vec::from_iter(request.splitn(3, ' ')).try_into().unwrap();
         let body = expand(body);
         let mut post = |address| {
-            let mut head = format!("POST /v3/{path} HTTP/1.0");
+            let mut call = http::post(&format!("/v3/{path}"), &body);
             if user != "-" {
                 let token = tokens.get(&(address, user)).map_or("unknown.1", String::as_str);
-                head += &format!("\r\nAuthorization: {token}");
+                call = call.header("Authorization", token);
             }
-            let reply = http(address, &head, &body);
+            let reply = call.send(address).unwrap();
             if let Some(token) = serde_json::from_str::<Value>(&reply.1).unwrap()["token"].as_str()
             {
                 let name = request.split('"').nth(3).unwrap();

@@ -3,13 +3,14 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use test_support::certs::Authority;
+use test_support::http;
 use test_support::ports;
 use test_support::resp::text;
 
 use super::*;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{http_get, metric};
+use crate::support::node::metric;
 
 /// Runs `generate certs` for `node.toml` in `dir`.
 fn generate(dir: &Path, flags: &[&str]) -> (i32, String) {
@@ -160,17 +161,18 @@ fn the_http_port_needs_its_password_and_tls_except_for_probes() {
         command.args(["status", "--at", &http.to_string()]).args(flags);
         run(command.env("FLAREDB_HTTP_PASSWORD", password)).1
     };
-    let assert_codes = |headers: &str, code: u16| {
-        let status = |path| http_get(http, path, headers).unwrap().0;
+    let assert_codes = |headers: &[(&str, &str)], code: u16| {
+        let status = |path| http::get(path).headers(headers).send(http).unwrap().0;
         assert_eq!(["/", "/metrics", "/v1/state"].map(status), [code; 3]);
         assert_eq!(status("/livez"), 200);
         wait_for("readiness", || status("/readyz") == 200);
     };
-    let bearer = "Authorization: Bearer pass:word\r\nHost: db.example\r\n";
+    let bearer = &[("Authorization", "Bearer pass:word"), ("Host", "db.example")];
 
     let mut node = site.start(flaredb(), &settings);
-    for wrong in ["", "Authorization: Bearer pass\r\n", "Authorization: Basic ?\r\n"] {
-        assert_codes(wrong, 401);
+    assert_codes(&[], 401);
+    for wrong in ["Bearer pass", "Basic ?"] {
+        assert_codes(&[("Authorization", wrong)], 401);
     }
     assert_codes(bearer, 200);
     shows(&status("wrong", &[]), "FLAREDB_HTTP_PASSWORD");

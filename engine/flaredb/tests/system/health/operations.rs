@@ -1,13 +1,13 @@
 //! A node that is set up for production: password files, the autopilot and scheduled backups.
 
 use serde_json::Value;
+use test_support::http;
 use test_support::resp::connect;
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
 use super::Monitored;
 use crate::support::cluster::Cluster;
-use crate::support::node::http_get;
 use crate::support::tools::{command_at, try_run};
 
 #[test]
@@ -36,8 +36,9 @@ fn password_files_serve_node_and_tools_and_the_state_shows_its_operation() {
     let mut status = command_at(http, "status", &[]);
     try_run(status.env("FLAREDB_HTTP_PASSWORD_FILE", http_file), "").unwrap();
 
+    let request = http::get("/v1/state").header("Authorization", "Bearer for-http");
     wait_for("the state shows the disk, the autopilot and a backup", || {
-        let (_, text) = http_get(http, "/v1/state", "Authorization: Bearer for-http\r\n").unwrap();
+        let (_, text) = request.send(http).unwrap();
         let state: Value = serde_json::from_str(&text).unwrap_or_default();
         state["disk"]["free_bytes"].as_u64() > Some(0)
             && state["autopilot"]["enabled"] == true
