@@ -75,30 +75,9 @@ fn redis_benchmark(cluster: &Cluster) {
     assert_eq!(errors, 0, "redis-benchmark was given error replies");
 }
 
-#[test]
-fn tools_of_redis_work_unchanged() {
-    let cluster = Cluster::start_small("tools");
-    redis_cli(cluster.client(2));
-    redis_cli_check(cluster.client(3));
-    redis_benchmark(&cluster);
-}
-
-#[test]
-fn redis_py_sees_what_its_model_says() {
-    let Some(script) = tools::redis_py("support/mixed_operations.py") else { return };
-    run_mixed_operations(script, 1500);
-}
-
-#[test]
-fn ioredis_sees_what_its_model_says() {
-    let Some(script) = tools::ioredis("support/mixed_operations.js") else { return };
-    run_mixed_operations(script, 1000);
-}
-
-#[test]
-fn the_redis_crate_sees_what_it_wrote() {
+/// The crate `redis` reads what it has written.
+fn redis_crate(cluster: &Cluster) {
     const KEYS: i64 = 400;
-    let cluster = Cluster::start_small("redis-rs");
     let nodes = cluster.layout.clients.iter().map(|a| format!("redis://{a}"));
     let client = ClusterClient::new(nodes.collect::<Vec<_>>()).unwrap();
     let mut connection = client.get_connection().unwrap();
@@ -115,4 +94,25 @@ fn the_redis_crate_sees_what_it_wrote() {
     let nothing: Option<String> = connection.get("rs:0").unwrap();
     assert_eq!((gone, nothing), (1, None));
     println!("redis crate: {} operations", 3 * KEYS + 2);
+}
+
+#[test]
+fn tools_of_redis_and_the_redis_crate_work_unchanged() {
+    let cluster = Cluster::start_small("tools");
+    redis_cli(cluster.client(2));
+    redis_cli_check(cluster.client(3));
+    redis_benchmark(&cluster);
+    redis_crate(&cluster);
+}
+
+#[test]
+fn redis_py_sees_what_its_model_says() {
+    let Some(script) = tools::redis_py("support/mixed_operations.py") else { return };
+    run_mixed_operations(script, 1500);
+}
+
+#[test]
+fn ioredis_sees_what_its_model_says() {
+    let Some(script) = tools::ioredis("support/mixed_operations.js") else { return };
+    run_mixed_operations(script, 1000);
 }

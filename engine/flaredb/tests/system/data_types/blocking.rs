@@ -44,8 +44,22 @@ fn push(nodes: &[SocketAddr], key: &str, element: &str) {
 }
 
 #[test]
-fn blocked_clients_of_all_nodes_are_served_in_order() {
-    let cluster = start("blocking-order");
+fn blocking_commands_work_on_a_healthy_cluster() {
+    let cluster = start("blocking");
+    // The first scenario checks the slow log, so no other may precede it.
+    for scenario in [
+        a_blocked_client_is_listed_not_idle_and_can_be_unblocked,
+        blocked_clients_of_all_nodes_are_served_in_order,
+        a_large_command_waits_behind_a_blocked_one,
+        a_blocked_client_that_leaves_much_input_behind_pops_nothing,
+    ] {
+        scenario(&cluster);
+        (1..=3).for_each(|node| wait_for_blocked(cluster.standalone_addr(node), 0));
+        assert_eq!(call(&mut connect(cluster.standalone_addr(1)), "FLUSHALL"), "OK");
+    }
+}
+
+fn blocked_clients_of_all_nodes_are_served_in_order(cluster: &Cluster) {
     let addr = |node| cluster.standalone_addr(node);
     let mut producer = connect(addr(1));
     // With three groups, `bar`, `c` and `foo` are in different ones.
@@ -82,18 +96,14 @@ fn blocked_clients_of_all_nodes_are_served_in_order() {
     assert!(started.elapsed() >= Duration::from_millis(50));
 }
 
-#[test]
-fn a_large_command_waits_behind_a_blocked_one() {
-    let cluster = start("blocking-large");
+fn a_large_command_waits_behind_a_blocked_one(cluster: &Cluster) {
     let mut client = connect(cluster.standalone_addr(1));
     let set = command(&["SET", "a", &"v".repeat(10_000_000)]);
     client.send(&[command(&["BLPOP", "foo", "1"]), set].concat()).unwrap();
     assert_eq!([(); 2].map(|()| receive(&mut client)), ["nil", "OK"]);
 }
 
-#[test]
-fn a_blocked_client_that_leaves_much_input_behind_pops_nothing() {
-    let cluster = start("blocking-departure");
+fn a_blocked_client_that_leaves_much_input_behind_pops_nothing(cluster: &Cluster) {
     let addr = cluster.standalone_addr(1);
     let set = command(&["SET", "a", &"v".repeat(10_000_000)]);
     let (mut leaving, mut evicted) = (block(addr, "BLPOP foo 0"), block(addr, "BLPOP foo 0"));
@@ -108,9 +118,7 @@ fn a_blocked_client_that_leaves_much_input_behind_pops_nothing() {
     assert_eq!(call(&mut producer, "EXISTS foo a"), "1");
 }
 
-#[test]
-fn a_blocked_client_is_listed_not_idle_and_can_be_unblocked() {
-    let cluster = start("blocking-clients");
+fn a_blocked_client_is_listed_not_idle_and_can_be_unblocked(cluster: &Cluster) {
     let addr = cluster.standalone_addr(1);
     let mut waiter = block(addr, "CLIENT ID\r\nBLPOP foo 0\r\nBLPOP foo 0");
     let (id, mut idle) = (receive(&mut waiter), connect(addr));

@@ -265,8 +265,13 @@ fn categories_and_decisions_equal_those_of_redis() {
 }
 
 #[test]
-fn rules_may_name_what_only_redis_has() {
-    let cluster = Cluster::start_single("users-absent");
+fn rules_cover_absent_commands_and_the_options_of_commands() {
+    let cluster = Cluster::start_single("users-rules");
+    rules_may_name_what_only_redis_has(&cluster);
+    options_that_write_or_read_further_keys_need_their_permissions(&cluster);
+}
+
+fn rules_may_name_what_only_redis_has(cluster: &Cluster) {
     let mut admin = connect(cluster.client(1));
     let rules =
         "+@all -debug -shutdown -client|pause -function|flush -@json -ft.search +debug|sleep";
@@ -278,9 +283,7 @@ fn rules_may_name_what_only_redis_has() {
     }
 }
 
-#[test]
-fn options_that_write_or_read_further_keys_need_their_permissions() {
-    let cluster = Cluster::start_single("user-options");
+fn options_that_write_or_read_further_keys_need_their_permissions(cluster: &Cluster) {
     let mut admin = connect(cluster.client(1));
     for (rules, line, is_allowed) in [
         ("~list", "SORT list ALPHA GET #", true),
