@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use test_support::http;
 use test_support::process::{Process, run};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 use super::addresses;
 use super::client::Client;

@@ -20,11 +20,9 @@ pub(crate) mod restore;
 pub(crate) mod server;
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
-use std::time::Duration;
 
 use chainfire::{
     Bytes, Condition, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine,

@@ -1,11 +1,11 @@
 //! The server's binary, and single requests to a node.
 
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use test_support::http;
 use test_support::resp::{Reply, ask};
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 /// The server under test. Set `FLAREDB_BIN` to an absolute path to test another build.
 pub(crate) const PROGRAM: &str = match option_env!("FLAREDB_BIN") {

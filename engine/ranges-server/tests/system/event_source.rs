@@ -1,7 +1,7 @@
 //! Watches of a client that follows the standard for `EventSource`.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 
 use test_support::http;
