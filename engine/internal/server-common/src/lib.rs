@@ -23,6 +23,7 @@ pub mod data_dir;
 pub mod files;
 #[cfg(feature = "engine")]
 pub mod http;
+pub mod http_client;
 pub mod kubernetes;
 pub mod log;
 pub mod memory;

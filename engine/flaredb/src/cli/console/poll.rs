@@ -1,14 +1,14 @@
 //! Samples the state of all nodes: through one node if it can, and else from each HTTP port.
 
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bytes::BytesMut;
-use engine::{BlockingStream, NodeTls, Secure, TlsError};
+use engine::NodeTls;
 use serde::de::DeserializeOwned;
+use server_common::http_client::HttpClient;
 
 use super::ConsoleError;
 use crate::cli::dial::{DialOptions, NodeAddress, other_cluster, password_from};
@@ -17,8 +17,7 @@ use crate::server::http::state::{NodeState, PeerState};
 
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest answer that is taken, in bytes.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
+const NOT_FLAREDB: &str = "not a FlareDB HTTP port; the client port is for `flaredb admin`";
 /// The http ports of `flaredb dev`, which has more if it has more nodes.
 const DEV_PORTS: [u16; 3] = [8001, 8002, 8003];
 
@@ -35,8 +34,8 @@ pub(super) struct Poller {
     /// The node that each address should belong to. Empty if several were given.
     ids: Vec<u64>,
     tls: Option<NodeTls>,
-    /// A header line, or nothing.
-    authorization: String,
+    /// The value of that header.
+    authorization: Option<String>,
 }
 
 impl Poller {
@@ -49,16 +48,11 @@ impl Poller {
         let nobody = |why: String| ConsoleError::Nobody { addr: candidates[0], why };
         let tls = dial.dialer().map_err(|error| nobody(error.to_string()))?.tls().cloned();
         let tls = tls.map(|tls| tls.with_default_names(&hostnames));
-        let password = password_from("FLAREDB_HTTP_PASSWORD");
-        let authorization = password.map_err(|error| nobody(error.to_string()))?.map(|password| {
-            format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!(":{password}")))
-        });
-        let poller = Self {
-            nodes: given.clone(),
-            ids: Vec::new(),
-            tls,
-            authorization: authorization.unwrap_or_default(),
-        };
+        let password =
+            password_from("FLAREDB_HTTP_PASSWORD").map_err(|error| nobody(error.to_string()))?;
+        let authorization =
+            password.map(|it| format!("Basic {}", BASE64_STANDARD.encode(format!(":{it}"))));
+        let poller = Self { nodes: given.clone(), ids: Vec::new(), tls, authorization };
         if given.len() > 1 {
             return Ok(poller);
         }
@@ -92,19 +86,21 @@ impl Poller {
     }
 
     fn fetch<T: DeserializeOwned>(&self, addr: SocketAddr, route: &str) -> io::Result<T> {
-        let request = format!(
-            "GET /v1/{route} HTTP/1.1\r\nHost: {addr}\r\n{}Connection: close\r\n\r\n",
-            self.authorization
-        );
         let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
-        let response = exchange(addr, secure.map_err(io::Error::other)?, request.as_bytes())?;
-        let head = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-        let body = head.and_then(|end| response.get(end + 4..)).unwrap_or_default();
-        serde_json::from_slice(body).map_err(|_| {
-            io::Error::other(match response.strip_prefix(b"HTTP/1.1 ") {
-                Some([b'4', b'0', b'1', ..]) => "set FLAREDB_HTTP_PASSWORD to its `http_password`",
-                Some([b'4', b'0', b'3', ..]) => "it requires TLS; pass its CA with --cacert",
-                _ => "not a FlareDB HTTP port; the client port is for `flaredb admin`",
+        let client = HttpClient::connect(addr, secure.map_err(io::Error::other)?, TIMEOUT, TIMEOUT);
+        let mut client = client?.explain_tls(|error, _| {
+            io::Error::other(format!("{error}; check [http_tls], --cacert, --cert and --sni"))
+        });
+        let status = client.send("GET", &format!("/v1/{route}"), self.authorization.as_deref(), "");
+        let status = status.map_err(|error| match error.kind() {
+            ErrorKind::InvalidData | ErrorKind::UnexpectedEof => io::Error::other(NOT_FLAREDB),
+            _ => error,
+        })?;
+        serde_json::from_slice(&client.into_body()?).map_err(|_| {
+            io::Error::other(match status.as_u16() {
+                401 => "set FLAREDB_HTTP_PASSWORD to its `http_password`",
+                403 => "it requires TLS; pass its CA with --cacert",
+                _ => NOT_FLAREDB,
             })
         })
     }
@@ -119,19 +115,6 @@ fn reject_other_clusters(nodes: &mut [(SocketAddr, Result<NodeState, String>)]) 
             *state = Err(other_cluster(&theirs, &ours).to_string());
         }
     }
-}
-
-/// Sends a request, and reads until the node closes the connection.
-fn exchange(addr: SocketAddr, secure: Option<Secure>, request: &[u8]) -> io::Result<BytesMut> {
-    let socket = TcpStream::connect_timeout(&addr, TIMEOUT)?;
-    let mut stream = BlockingStream::new(socket, secure, TIMEOUT)?;
-    stream.send(request)?;
-    let explain = |error: TlsError, _: &[u8]| {
-        io::Error::other(format!("{error}; check [http_tls], --cacert, --cert and --sni"))
-    };
-    let mut response = BytesMut::new();
-    while response.len() < RESPONSE_BYTES_MAX && stream.receive(&mut response, explain)? {}
-    Ok(response)
 }
 
 /// Where the nodes have their http ports if those are as far apart as the ports for clients: on
