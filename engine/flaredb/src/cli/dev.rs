@@ -10,6 +10,7 @@ use clap::Args;
 use engine::{ForeignDirectory, StartError, check_data_directory};
 use server_common::address::{Address, NodeAddresses};
 use server_common::print_line;
+use server_common::values::parse_duration;
 
 use crate::cli::load::{self, LoadError};
 use crate::config::{Config, ConfigError, NumberOrWord, Sources, Values};
@@ -47,7 +48,7 @@ pub(crate) struct DevOptions {
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Run a SET/GET load for this long (ms, s or m), print a report and exit
-    #[arg(long, value_parser = load::duration, value_name = "DURATION")]
+    #[arg(long, value_parser = parse_duration, value_name = "DURATION")]
     pub load: Option<Duration>,
     /// Log level (error, warn, info, debug, trace) or a filter such as info,engine=debug
     #[arg(long, default_value = "warn", value_name = "FILTER")]

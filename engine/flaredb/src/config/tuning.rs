@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use engine::ScrubConfig;
+use server_common::values::parse_size;
 
 use crate::database::Database;
 use crate::kv::events::Classes;
@@ -162,21 +163,11 @@ impl Tuning {
     }
 }
 
-/// A number of bytes with a unit: `100`, `64kb` (1024 each), `2g` (1000 each).
+/// Parses a size if Redis accepts it: digits, directly followed by one of its units.
 fn bytes(text: &str) -> Option<i64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text[digits.len()..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return None,
-    };
-    let number = digits.bytes().all(|digit| digit.is_ascii_digit()).then(|| digits.parse::<i64>());
-    number?.ok()?.checked_mul(unit)
+    let unit = text.trim_start_matches(|character: char| character.is_ascii_digit());
+    let units = ["", "b", "k", "kb", "m", "mb", "g", "gb"];
+    parse_size(text).ok().filter(|_| units.iter().any(|known| unit.eq_ignore_ascii_case(known)))
 }
 
 #[cfg(test)]
@@ -199,7 +190,7 @@ mod tests {
         for (word, bytes) in [("100", 100), ("1kb", 1024), ("2G", 2_000_000_000), ("0", 0)] {
             assert_eq!(read("MAXMEMORY", word), Some(Ok((Tunable::MemoryBytes, bytes))), "{word}");
         }
-        for invalid in ["bla", "-1", "+1", "1tb", "", "9999999999gb"] {
+        for invalid in ["bla", "-1", "+1", "1tb", "1kib", "1 kb", "kb", "", "9999999999gb"] {
             assert!(matches!(read("maxmemory", invalid), Some(Err(_))), "{invalid}");
         }
         assert_eq!(read("slowlog-log-slower-than", "-1"), Some(Ok((Tunable::SlowMicros, -1))));

@@ -10,13 +10,13 @@ use autopilot::observer::Observer;
 use autopilot::planner::{self, Observation, Proposal, Status};
 use clap::{Args, Subcommand};
 use engine::GroupId;
+use server_common::values::{parse_duration, parse_size};
 
 use super::error::AdminError;
 use super::plan::Step;
 use super::remote::{AskError, Cluster, Me, Remote};
 use super::reshard::Resharder;
 use crate::autopilot::{Policy, Record, check_policy};
-use crate::cli::load;
 use crate::register::HeartbeatReply;
 use crate::slots::SlotSet;
 
@@ -45,22 +45,22 @@ pub(super) enum AutopilotCommand {
 #[derive(Clone, Debug, Args)]
 pub(super) struct Settings {
     /// Replace the replicas of a node that is absent for this long (ms, s or m) [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = load::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     grace: Option<Duration>,
     /// Split or merge a group only if it is unchanged for this long (ms, s or m) [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = load::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     cooldown: Option<Duration>,
     /// Balance when a node holds this many percent more bytes than another [default: 20]
     #[arg(long, value_name = "PERCENT")]
     tolerance: Option<u64>,
     /// Split larger groups; 0 for no limit [default: 1GiB]
-    #[arg(long, value_name = "BYTES", value_parser = server_common::values::parse_size::<u64>)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<u64>)]
     split_bytes: Option<u64>,
     /// Split groups with more operations per second; 0 for no limit [default: 200000]
     #[arg(long, value_name = "N")]
     split_ops: Option<u64>,
     /// Merge smaller groups; 0 disables merges [default: 64MiB]
-    #[arg(long, value_name = "BYTES", value_parser = server_common::values::parse_size::<u64>)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_size::<u64>)]
     merge_bytes: Option<u64>,
     /// Never merge below this many groups; 0 for two per core of the cluster [default: 0]
     #[arg(long, value_name = "N")]

@@ -19,9 +19,9 @@ mod status;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use server_common::values::parse_duration;
 
 use crate::cli::dial::{DialOptions, NodeAddress};
-use crate::cli::load;
 pub(crate) use crate::placement::{conductor, goals, plan};
 use crate::slots::SlotRange;
 pub(crate) use error::AdminError;
@@ -35,7 +35,7 @@ pub(crate) struct AdminOptions {
     at: NodeAddress,
     /// Fail after this long without progress (ms, s or m)
     #[arg(long, value_name = "DURATION", global = true)]
-    #[arg(default_value = "60s", value_parser = load::duration)]
+    #[arg(default_value = "60s", value_parser = parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     dial: DialOptions,

@@ -39,11 +39,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use engine::{GroupId, NodeId, OfflineError};
+use server_common::values::parse_duration;
 
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
 use crate::cli::dial::{DialError, DialOptions, Dialer, NodeAddress, STORED_KEYS};
-use crate::cli::load::duration;
 use crate::database::Database;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
@@ -84,7 +84,7 @@ pub(crate) struct ConnectOptions {
     at: NodeAddress,
     /// Time limit for backing up one group, or for writes to make progress (ms, s or m)
     #[arg(long, value_name = "DURATION")]
-    #[arg(default_value = "10m", value_parser = duration)]
+    #[arg(default_value = "10m", value_parser = parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     dial: DialOptions,

@@ -11,12 +11,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use server_common::values::parse_duration;
 
 use poll::Poller;
 use stats::Overview;
 
 use crate::cli::dial::{DialOptions, NodeAddress};
-use crate::cli::load;
 use crate::cli::print_stdout;
 
 /// Output width of `top --once`.
@@ -55,7 +55,7 @@ pub(crate) struct TopOptions {
     #[arg(long)]
     once: bool,
     /// Sampling interval (ms, s or m)
-    #[arg(long, default_value = "1s", value_parser = load::duration, value_name = "DURATION")]
+    #[arg(long, default_value = "1s", value_parser = parse_duration, value_name = "DURATION")]
     every: Duration,
 }
 

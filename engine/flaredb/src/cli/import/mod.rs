@@ -51,6 +51,7 @@ use std::time::Duration;
 
 use clap::Args;
 use rustix::fs::Mode;
+use server_common::values::parse_duration;
 
 use self::apply::Applier;
 use self::checkpoint::Checkpoint;
@@ -64,7 +65,6 @@ use self::state_dir::StateDir;
 use self::target::Target;
 use self::url::SourceOptions;
 use crate::cli::backup::{ConnectOptions, Destination, Filter};
-use crate::cli::load::duration;
 
 /// Arguments of `flaredb import`.
 #[derive(Clone, Debug, Args)]
@@ -97,7 +97,7 @@ pub(super) struct ImportOptions {
     #[arg(long)]
     cut_over: bool,
     /// Pause writes on the source for this long during the cut-over (ms, s or m)
-    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "cut_over")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "cut_over")]
     pause_source: Option<Duration>,
     /// Copy the keys that differ during the cut-over, and compare again
     #[arg(long, requires = "cut_over")]

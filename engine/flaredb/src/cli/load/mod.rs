@@ -39,14 +39,6 @@ pub(crate) enum LoadError {
     },
 }
 
-/// Parses a duration such as `500ms`, `10s` or `2m`. A bare number means seconds.
-///
-/// # Errors
-/// Fails unless the text is an integer with an optional unit.
-pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
-    server_common::values::parse_duration(text)
-}
-
 /// Counters shared by all connections.
 #[derive(Debug, Default)]
 struct Counters {
@@ -224,20 +216,5 @@ fn read_replies(
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         input.extend_from_slice(&chunk[..length]);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_have_units() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        assert!(duration("7").is_err());
-        assert_eq!(duration("3h"), Ok(Duration::from_secs(3 * 3600)));
-        assert!(duration("soon").is_err() && duration("3x").is_err());
     }
 }
