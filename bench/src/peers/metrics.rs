@@ -1,22 +1,25 @@
 //! Reads the Prometheus metrics of the servers.
 
-use std::io::{self, Write};
 use std::time::Duration;
+
+use server_common::http_client::HttpClient;
 
 use super::Cluster;
 use crate::error::{BenchError, Context};
-use crate::load::connect;
 
-const REQUEST: &[u8] = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Returns the `/metrics` page of a node.
     pub(crate) fn metrics(&self, node: usize) -> Result<String, BenchError> {
         let addresses = self.network.nodes()[node];
         let address = if self.peer().is_flaredb() { addresses.http } else { addresses.client };
-        let mut stream = connect(address, Duration::from_secs(10))?;
-        let page = stream.write_all(REQUEST).and_then(|()| io::read_to_string(stream));
-        page.context(format!("reading the metrics at {address}"))
+        let page = HttpClient::connect(address, None, TIMEOUT, TIMEOUT).and_then(|mut client| {
+            client.send("GET", "/metrics", None, "")?;
+            client.into_body()
+        });
+        let page = page.context(format!("reading the metrics at {address}"))?;
+        Ok(String::from_utf8_lossy(&page).into_owned())
     }
 
     /// Returns a metric by node and core.

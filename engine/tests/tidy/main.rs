@@ -88,6 +88,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
             "flaredb-settings",
             "engine",
             "ranges",
+            "server-common",
             "flaredb",
         ],
     ),

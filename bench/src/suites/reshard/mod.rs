@@ -8,6 +8,7 @@ mod valkey;
 use std::time::Duration;
 
 use clap::Args;
+use server_common::values::parse_size;
 
 use super::transfers::{self, Scenario, Transfer, TransferArgs};
 use crate::error::BenchError;
@@ -56,11 +57,9 @@ pub(crate) struct ReshardArgs {
 }
 
 /// Parses a positive size such as `4096` or `64MiB`.
-fn size(text: &str) -> Result<u64, String> {
-    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("", 1)];
-    let parse = |(unit, factor)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
-    let bytes = units.into_iter().find_map(parse).filter(|bytes| *bytes > 0);
-    bytes.ok_or_else(|| "expected a positive size, such as 4096, 64MiB or 1GiB".to_owned())
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = parse_size(text)?;
+    if bytes > 0 { Ok(bytes) } else { Err("expected a positive size") }
 }
 
 pub(crate) fn run(args: &ReshardArgs) -> Result<Report, BenchError> {
@@ -96,7 +95,7 @@ mod tests {
     #[test]
     fn sizes_take_binary_units() {
         assert_eq!(["7", "2KiB", "1GiB"].map(size), [Ok(7), Ok(2048), Ok(1 << 30)]);
-        for bad in ["", "0", "MiB", "1GB", "-1", "99999999999999GiB"] {
+        for bad in ["", "0", "MiB", "1XB", "-1", "99999999999999GiB"] {
             assert!(size(bad).is_err(), "{bad}");
         }
     }
