@@ -317,7 +317,7 @@ fn learn_groups(config: &mut Config) -> std::io::Result<()> {
 }
 
 fn start(mut config: Config) -> ExitCode {
-    log_to_stderr(&config.log, config.log_json);
+    log_to_stderr(&config.values.log, config.values.log_json);
     data_dir::warning(&config.data).inspect(|warning| tracing::warn!("{warning}"));
     startup::fit_file_limit(&mut config, 1);
     // Both before a joining node waits for its cluster.
@@ -327,7 +327,7 @@ fn start(mut config: Config) -> ExitCode {
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(systemd::config_error_code(), &error);
     }
-    let is_set_to_join = config.join;
+    let is_set_to_join = config.values.join;
     if let Err(error) = config.find_cluster() {
         // The start reports an unreadable file with the right exit code.
         tracing::debug!(%error, "failed to look for a running cluster");
@@ -370,7 +370,7 @@ fn start(mut config: Config) -> ExitCode {
         }
     }
     if let Some(addr) = node.http_addr() {
-        let scheme = if config.values().http_tls.is_some() { "https" } else { "http" };
+        let scheme = if config.values.http_tls.is_some() { "https" } else { "http" };
         print_line!("status page, metrics and health: {scheme}://{addr}/");
     }
     while !stop.load(Ordering::Relaxed) && node.is_running() {

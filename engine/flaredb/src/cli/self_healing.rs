@@ -21,7 +21,7 @@ pub(super) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>
     if let Err(error) = config.record_self_healing() {
         tracing::warn!(%error, "failed to record the default of on_wal_corruption; set it");
     }
-    if node.joins() || !config.values().initial_autopilot {
+    if node.joins() || !config.values.initial_autopilot {
         return Ok(None);
     }
     let ((client, server), value) = (node.handles(), first_record(config).encode());

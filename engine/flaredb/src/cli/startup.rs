@@ -17,7 +17,7 @@ const CORE_FILES: usize = 48;
 
 /// Prints the warnings about `config` that a start would log, and those about placeholders.
 pub(super) fn print_warnings(config: &Config) {
-    let (filter, data) = (LogFilter::parse(&config.log), data_dir::warning(&config.data));
+    let (filter, data) = (LogFilter::parse(&config.values.log), data_dir::warning(&config.data));
     let mut ports = config.certificate_warnings();
     ports.extend(config.peer_listen_addr().and_then(|addr| config.peer_port_warning(addr)));
     let mut placeholders = Vec::from_iter(cluster_name::warning(&config.cluster, &config.data));
@@ -62,17 +62,17 @@ pub(super) fn fit_file_limit(config: &mut Config, nodes_in_process: usize) {
     files::raise_limit();
     // A reconnecting peer may briefly have two connections.
     let per_core = CORE_FILES + 2 * config.nodes.len();
-    let http = config.http.map_or(0, |_| connections_max());
+    let http = config.values.http.map_or(0, |_| connections_max());
     let reserve = NODE_FILES + http + config.cores * per_core;
     let fitting = files::client_limit(files::limit() / nodes_in_process, reserve);
-    let configured = config.limits.limits().connections;
+    let configured = config.values.limits.limits().connections;
     if fitting < configured {
         tracing::warn!(
             open_files = files::limit(),
             "connections_max is reduced from {configured} to {fitting} to keep files for the WAL; \
              raise the hard open file limit (ulimit -Hn, or LimitNOFILE= in the systemd unit)"
         );
-        config.limits.connections_max = Some(fitting);
+        config.values.limits.connections_max = Some(fitting);
     }
 }
 

@@ -44,7 +44,7 @@ impl Config {
     /// snapshots and free pages.
     pub(crate) fn with_cgroup_limit(mut self, nodes_in_process: u64) -> Self {
         let share = || Some(server_common::memory::cgroup_bytes()? / 2 / nodes_in_process);
-        self.memory_bytes_max = self.memory_bytes_max.or_else(share);
+        self.values.memory_bytes_max = self.values.memory_bytes_max.or_else(share);
         self
     }
 }

@@ -10,14 +10,14 @@ impl Config {
     /// Whether the node joins a cluster and neither its settings nor its data directory give the
     /// group count. The default is then only a placeholder: it depends on the number of nodes.
     pub(crate) fn lacks_groups(&self) -> bool {
-        self.join && self.origins.get("groups") == Some(&Origin::Default)
+        self.values.join && self.origins.get("groups") == Some(&Origin::Default)
     }
 
     /// Looks for a running cluster. If a new node finds one, it takes its group count unless that
     /// is set, and joins unless it is a founder that starts late.
     pub(crate) fn find_cluster(&mut self) -> io::Result<()> {
         let found = engine::find_cluster(&self.with_all_addresses())?;
-        self.join |= found.joins();
+        self.values.join |= found.joins();
         // A sole founder has nobody to ask.
         let own = (self.nodes.len() == 1).then_some(self.groups as u32);
         let groups = found.key_groups().or(own).filter(|_| self.lacks_groups());
@@ -37,8 +37,7 @@ impl Config {
     /// Returns the engine's configuration with one entry per address of each other node, so that
     /// all addresses of a name are tried.
     fn with_all_addresses(&self) -> EngineConfig {
-        let addresses = self.node_addresses();
-        let others = addresses.iter().filter(|node| node.id != self.node);
+        let others = self.nodes.iter().filter(|node| node.id != self.node);
         EngineConfig {
             nodes: others.flat_map(|node| NodeHosts::from(node.clone()).resolve()).collect(),
             ..self.engine()

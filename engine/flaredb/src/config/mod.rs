@@ -1,6 +1,6 @@
 //! Node configuration. Flags override environment variables, which override the TOML file.
 
-// Settings are declared in `table.rs`. The fields of `Config` are views of them.
+// Settings are declared in `table.rs`.
 
 pub(crate) mod addresses;
 mod cpus;
@@ -8,6 +8,7 @@ mod defaults;
 mod error;
 mod join;
 mod limits;
+mod load;
 mod passwords;
 mod ports;
 mod service_links;
@@ -20,14 +21,13 @@ mod table;
 mod tls;
 pub(crate) mod tuning;
 mod values;
-mod view;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use engine::{ClusterSecret, EngineConfig, LogSync, NodeId, NodeSpec, OnCorruption};
 use serde::Deserialize;
+use server_common::address::NodeAddresses;
 
 pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
@@ -46,17 +46,6 @@ use crate::slots::{SLOTS, placement};
 pub(crate) const RESTORE_ROOM_BYTES: usize = 256;
 /// The longest string that a command computes whatever `value_bytes_max` is: a dense HyperLogLog.
 pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
-
-/// One entry of the `nodes` list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeEntry {
-    /// Node ID, 1 or greater.
-    pub id: u64,
-    /// Address for connections from other nodes.
-    pub peer: SocketAddr,
-    /// Address for client connections.
-    pub client: SocketAddr,
-}
 
 /// A setting that takes a number or a keyword, such as `cores`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -95,76 +84,29 @@ impl std::fmt::Display for Origin {
     }
 }
 
-/// The complete, validated configuration of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The complete, validated configuration of a node. A setting has a field of its own only if it is
+/// required, derived or parsed from a keyword. The others are in `values`.
+#[derive(Clone, Debug)]
 pub struct Config {
     /// ID of this node.
-    pub node: u64,
-    /// Cluster name.
-    pub cluster: String,
+    pub(crate) node: u64,
+    pub(crate) cluster: String,
     /// All nodes, sorted by ID.
-    pub nodes: Vec<NodeEntry>,
-    /// Address to bind for peers instead of this node's `peer`, which is then only advertised.
-    pub listen_peer: Option<SocketAddr>,
-    /// Address to bind for clients instead of this node's `client`, which is then only advertised.
-    pub listen_client: Option<SocketAddr>,
-    /// Whether the node joins a running cluster, starting without replicas.
-    pub join: bool,
-    /// Data directory.
-    pub data: PathBuf,
+    pub nodes: Vec<NodeAddresses>,
+    pub(crate) data: PathBuf,
     /// Number of cores, each with its own thread and WAL.
-    pub cores: usize,
+    pub(crate) cores: usize,
     /// Initial number of Raft groups in the cluster. Splits and merges do not change it.
-    pub groups: usize,
-    /// Initial number of replicas per group.
-    pub replicas: usize,
-    /// Whether each core's thread is pinned to a CPU.
-    pub pin: bool,
-    /// Whether this node's replicas serve reads under leases.
-    pub read_leases: bool,
-    /// WAL sync method.
-    pub log_sync: LogSync,
-    /// Action on WAL corruption.
-    pub on_wal_corruption: OnCorruption,
+    pub(crate) groups: usize,
+    log_sync: LogSync,
+    on_wal_corruption: OnCorruption,
     /// Whether the setting `on_wal_corruption` is `repair`.
-    pub auto_repair: bool,
-    /// Size of a WAL segment file, in bytes.
-    pub segment_bytes: u64,
-    /// Soft limit on WAL size per core, in bytes.
-    pub log_bytes_max: u64,
-    /// Growth of a group's log that triggers a snapshot, in bytes.
-    pub snapshot_log_bytes: u64,
-    /// Maximum size of a value, in bytes.
-    pub value_bytes_max: usize,
-    /// Memory limit for keys and values, in bytes; `None` for no limit.
-    pub memory_bytes_max: Option<u64>,
-    /// Client password.
-    pub password: Option<String>,
+    pub(crate) auto_repair: bool,
     /// Whether each core has its own client port and is advertised as a Redis Cluster node.
-    pub port_per_core: bool,
-    /// Listen address of the standalone port, where the whole cluster looks like one Redis server.
-    /// Port 0 picks a free port; `None` disables it.
-    pub standalone: Option<SocketAddr>,
-    /// The node's failure domain, such as a rack. The autopilot spreads voters over zones.
-    pub zone: Option<String>,
-    /// HTTP listen address; `None` disables HTTP.
-    pub http: Option<SocketAddr>,
-    /// Log level or filter, such as `info,engine=debug`.
-    pub log: String,
-    /// Whether log messages are written as JSON Lines.
-    pub log_json: bool,
-    /// TLS between nodes.
-    pub tls: Option<TlsEntry>,
-    /// TLS with clients.
-    pub client_tls: Option<ClientTlsEntry>,
-    /// Resource limits.
-    pub limits: LimitsEntry,
-    /// Initial values of `CONFIG SET` parameters, by name.
-    pub tuning: BTreeMap<String, i64>,
+    pub(crate) port_per_core: bool,
     /// The contents of `cluster_secret_file`.
     cluster_secret: Option<ClusterSecret>,
-    /// All settings as they were read, with the host names for which `nodes` has placeholders.
-    values: Values,
+    pub(crate) values: Values,
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -185,7 +127,7 @@ impl Config {
     fn check(&self) -> Result<(), ConfigError> {
         server_common::data_dir::check(&self.data)
             .map_err(|why| invalid("data", self.data.display(), why))?;
-        server_common::cluster_name::check(&self.cluster, &self.data, self.join)
+        server_common::cluster_name::check(&self.cluster, &self.data, self.values.join)
             .map_err(|why| invalid("cluster", &self.cluster, why))?;
         if self.nodes.iter().all(|node| node.id != self.node) {
             let why = "this ID is not in `nodes`; add an entry with its addresses";
@@ -201,12 +143,12 @@ impl Config {
             return Err(invalid("groups", self.groups, "expected 1 to 16384"));
         }
         let ports = if self.port_per_core { self.cores } else { 1 };
-        let near = |a: &NodeEntry, b: &NodeEntry| {
+        // A wildcard is an address of the host that `peer` names.
+        let host = |node: &NodeAddresses| node.client.or_host_of(&node.peer).literal().ip();
+        let near = |a: &NodeAddresses, b: &NodeAddresses| {
+            let has_name = a.peer.name().or(a.client.name()).is_some();
             let gap = usize::from(a.client.port().abs_diff(b.client.port()));
-            // A wildcard is an address of the host that `peer` names.
-            let host =
-                |n: &NodeEntry| if n.client.ip().is_unspecified() { n.peer } else { n.client }.ip();
-            a.id < b.id && !a.has_name() && host(a) == host(b) && gap < ports
+            a.id < b.id && !has_name && host(a) == host(b) && gap < ports
         };
         if let Some(one) = self.nodes.iter().find(|a| self.nodes.iter().any(|b| near(a, b))) {
             let why = "this node shares a client port with another node (with \
@@ -214,17 +156,17 @@ impl Config {
             return Err(invalid("nodes", one.id, why));
         }
         self.check_ports(ports)?;
-        let values = self.values();
-        if let Some(list) = values.cpus.as_ref().filter(|it| self.pin && it.len() < self.cores) {
+        let values = &self.values;
+        if let Some(list) = values.cpus.as_ref().filter(|it| values.pin && it.len() < self.cores) {
             let why = "expected a CPU for each core; list more, lower `cores` or set pin = false";
             return Err(invalid("cpus", cpus::format(list), why));
         }
         for setting in SETTINGS {
-            if let Some(why) = (setting.violation)(&values) {
-                return Err(invalid(setting.key, (setting.show)(&values).unwrap_or_default(), why));
+            if let Some(why) = (setting.violation)(values) {
+                return Err(invalid(setting.key, (setting.show)(values).unwrap_or_default(), why));
             }
         }
-        check_tuning(&self.tuning)?;
+        check_tuning(&values.tuning)?;
         Ok(self.engine().validate()?)
     }
 
@@ -239,37 +181,39 @@ impl Config {
     #[must_use]
     pub fn engine(&self) -> EngineConfig {
         // A joining node is not a member of the existing groups: the other nodes hold them.
-        let holds = |node: &&NodeEntry| !self.join || self.nodes.len() == 1 || node.id != self.node;
+        let holds = |node: &&NodeAddresses| {
+            !self.values.join || self.nodes.len() == 1 || node.id != self.node
+        };
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(holds).map(|node| NodeId(node.id)).collect();
         let nodes = self.nodes.iter().map(|node| NodeSpec {
             id: NodeId(node.id),
-            peer_addr: node.peer,
-            client_addr: Some(node.client),
+            peer_addr: node.peer.literal(),
+            client_addr: Some(node.client.literal()),
         });
         let mut config = EngineConfig::new(NodeId(self.node), nodes.collect(), &self.data);
         config.cluster_id = self.cluster_id();
-        config.groups = placement(&ids, self.cores, self.groups, self.replicas);
+        config.groups = placement(&ids, self.cores, self.groups, self.values.replicas);
         config.key_groups = self.groups as u32;
-        config.join = self.join;
+        config.join = self.values.join;
         // `on_wal_corruption` decides it.
         config.bootstrap_with_majority = true;
         config.client_port_per_shard = self.port_per_core;
         config.shards = self.cores;
-        config.pin = self.pin;
-        config.read_leases = self.read_leases;
+        config.pin = self.values.pin;
+        config.read_leases = self.values.read_leases;
         config.log_sync = self.log_sync;
         config.on_wal_corruption = self.on_wal_corruption;
-        config.segment_bytes = self.segment_bytes;
-        config.log_space_bytes_max = self.log_bytes_max;
-        config.snapshot_log_bytes = self.snapshot_log_bytes;
+        config.segment_bytes = self.values.segment_bytes;
+        config.log_space_bytes_max = self.values.log_bytes_max.unwrap_or(u64::MAX);
+        config.snapshot_log_bytes = self.values.snapshot_log_bytes;
         config.command_version = COMMAND_VERSION;
-        config.limits = self.limits.limits();
-        config.tls = self.tls.as_ref().map(|tls| tls.files(&self.cluster));
+        config.limits = self.values.limits.limits();
+        config.tls = self.values.tls.as_ref().map(|tls| tls.files(&self.cluster));
         config.cluster_secret = self.cluster_secret.clone();
         config.insecure_peers = self.values.insecure_peers;
         config.max_clients_reply = b"-ERR max number of clients reached\r\n";
-        config.client_tls = self.client_tls.as_ref().map(ClientTlsEntry::files);
+        config.client_tls = self.values.client_tls.as_ref().map(ClientTlsEntry::files);
         config
     }
 
@@ -277,14 +221,14 @@ impl Config {
     #[must_use]
     pub fn settings(&self) -> Settings {
         Settings {
-            password: self.password.clone(),
-            value_bytes_max: self.value_bytes_max,
-            memory_bytes_max: self.memory_bytes_max,
-            clients_max: self.limits.limits().connections,
+            password: self.values.password.clone(),
+            value_bytes_max: self.values.value_bytes_max,
+            memory_bytes_max: self.values.memory_bytes_max,
+            clients_max: self.values.limits.limits().connections,
             groups: self.groups,
-            replicas: self.replicas.min(self.nodes.len()),
+            replicas: self.values.replicas.min(self.nodes.len()),
             shards: self.cores,
-            tuning: self.tuning.clone(),
+            tuning: self.values.tuning.clone(),
         }
     }
 }

@@ -38,10 +38,10 @@ impl Sources {
 impl Config {
     /// Returns what `check` finds in each password, given the key that has set it.
     pub(crate) fn password_warnings(&self, check: fn(&str, &str) -> Option<String>) -> Vec<String> {
-        let Values { password_file, http_password, http_password_file, .. } = self.values();
+        let values = &self.values;
         let all = [
-            ("password", &self.password, password_file),
-            ("http_password", &http_password, http_password_file),
+            ("password", &values.password, &values.password_file),
+            ("http_password", &values.http_password, &values.http_password_file),
         ];
         let warnings = all.into_iter().filter_map(|(key, password, file)| {
             let suffix = if file.is_some() { "_file" } else { "" };

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use server_common::address::{Address, duplicate_name};
+use server_common::address::{Address, NodeAddresses, duplicate_name};
 use server_common::ports::conflict;
 
 use super::values::invalid;
@@ -19,33 +19,41 @@ impl Config {
                 .map(move |port| SocketAddr::new(first.ip(), port))
         };
         self.check_needed_ports()?;
-        if let Some(name) = duplicate_name(&self.node_addresses()) {
+        if let Some(name) = duplicate_name(&self.nodes) {
             return Err(invalid("nodes", name, "this address is listed twice; use another port"));
         }
+        // A host name has port 0 here, which conflicts with nothing.
+        let literals = |node: &NodeAddresses| [node.peer.literal(), node.client.literal()];
         for node in &self.nodes {
-            if clients(node.client).any(|client| conflict(client, node.peer)) {
+            let [peer, client] = literals(node);
+            if clients(client).any(|client| conflict(client, peer)) {
                 let why = "the peer port is also a client port of that node; choose another port";
-                return Err(invalid("nodes", node.peer, why));
+                return Err(invalid("nodes", peer, why));
             }
             let mut others = self.nodes.iter().filter(|other| other.id != node.id);
-            let is_specific = node.peer.port() != 0 && !node.peer.ip().is_unspecified();
-            if is_specific && others.any(|other| [other.peer, other.client].contains(&node.peer)) {
+            let is_specific = peer.port() != 0 && !peer.ip().is_unspecified();
+            if is_specific && others.any(|other| literals(other).contains(&peer)) {
                 let why = "two nodes use this address; give each node its own";
-                return Err(invalid("nodes", node.peer, why));
+                return Err(invalid("nodes", peer, why));
             }
         }
         let Some(own) = self.nodes.iter().find(|node| node.id == self.node) else { return Ok(()) };
-        let (peer, client) =
-            (self.listen_peer.unwrap_or(own.peer), self.listen_client.unwrap_or(own.client));
+        let peer = self.values.listen_peer.unwrap_or(own.peer.literal());
+        let client = self.values.listen_client.unwrap_or(own.client.literal());
         if clients(client).any(|client| conflict(client, peer)) {
-            let key = if self.listen_peer.is_some() { "listen_peer" } else { "listen_client" };
+            let key =
+                if self.values.listen_peer.is_some() { "listen_peer" } else { "listen_client" };
             return Err(invalid(key, peer, "the peer port is also a client port; choose another"));
         }
         let replica = self.values.sentinel_replica;
         let mut taken = vec![(peer, "this is the peer port of the node; choose another port")];
         for (key, addr, why_taken) in [
-            ("http", self.http, "this is the HTTP port of the node; choose another port"),
-            ("standalone", self.standalone, "this is the standalone port; choose another port"),
+            ("http", self.values.http, "this is the HTTP port of the node; choose another port"),
+            (
+                "standalone",
+                self.values.standalone,
+                "this is the standalone port; choose another port",
+            ),
             ("sentinel", self.values.sentinel, "this is the Sentinel port; choose another port"),
             ("sentinel_replica", replica, "this is the replica port; choose another port"),
         ] {
@@ -65,7 +73,7 @@ impl Config {
     fn check_needed_ports(&self) -> Result<(), ConfigError> {
         let values = &self.values;
         let standalone =
-            (self.standalone, "this node has no standalone port; set `standalone` too");
+            (values.standalone, "this node has no standalone port; set `standalone` too");
         let sentinel = (values.sentinel, "this node has no Sentinel port; set `sentinel` too");
         let replica =
             (values.sentinel_replica, "this node has no replica port; set `sentinel_replica` too");

@@ -48,7 +48,7 @@ pub(super) fn complete(
 impl Config {
     /// Returns `None` unless `auto_join` is set.
     pub(crate) fn join_pattern(&self) -> Option<JoinPattern> {
-        Some(JoinPattern::new(self.values.auto_join.clone()?, self.node_addresses()))
+        Some(JoinPattern::new(self.values.auto_join.clone()?, self.nodes.clone()))
     }
 }
 
@@ -73,8 +73,8 @@ mod tests {
     fn only_an_unlisted_node_joins_and_both_agree_on_its_addresses() {
         let founder = config(&["node = 1", AUTO_JOIN, TLS]).unwrap();
         let joiner = config(&["node = 4", AUTO_JOIN, TLS]).unwrap();
-        assert!(joiner.join && !founder.join);
-        let own = joiner.node_addresses().pop().unwrap();
+        assert!(joiner.values.join && !founder.values.join);
+        let own = joiner.nodes.last().cloned().unwrap();
         assert_eq!(format!("{} {}", own.peer, own.client), "db-3.test:7100 db-3.test:7000");
         assert_eq!(founder.join_pattern().unwrap().addresses(4), Some(own));
     }

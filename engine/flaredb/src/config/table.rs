@@ -2,7 +2,7 @@
 //!
 //! A row is `key: Type = default, syntax;` below its help text. It defines the key of the file, the
 //! variable, the flag, the line of `--check` and a field of [`Values`], which is an `Option` if the
-//! row has no default. Read a new setting with [`Config::values`](super::Config::values).
+//! row has no default. Read a setting from the field `values` of [`Config`](super::Config).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -29,7 +29,7 @@ fn with(text: &str) -> Result<Config, ConfigError> {
 #[test]
 fn the_example_is_a_configuration() {
     let config = Config::new(file()).unwrap();
-    assert_eq!((config.node, config.nodes.len(), config.replicas), (1, 3, 3));
+    assert_eq!((config.node, config.nodes.len(), config.values.replicas), (1, 3, 3));
     assert_eq!(config.engine().groups.len(), config.groups);
 }
 

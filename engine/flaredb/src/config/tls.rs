@@ -70,8 +70,9 @@ pub(super) fn read_secret(values: &Values) -> Result<Option<ClusterSecret>, Conf
 impl Config {
     /// Fails if other machines could use the peer port without authentication by accident.
     pub(crate) fn check_peer_port(&self) -> Result<(), ConfigError> {
-        let is_allowed =
-            self.tls.is_some() || self.cluster_secret.is_some() || self.values.insecure_peers;
+        let is_allowed = self.values.tls.is_some()
+            || self.cluster_secret.is_some()
+            || self.values.insecure_peers;
         let Some(addr) = self.peer_listen_addr().filter(|_| !is_allowed) else { return Ok(()) };
         server_common::secret::check_peer_port("flaredb", addr, is_allowed)
             .map_err(|refusal| StartError::from(refusal).into())
@@ -79,8 +80,8 @@ impl Config {
 
     /// Returns the address to which a start would now bind the peer port.
     pub(crate) fn peer_listen_addr(&self) -> Option<SocketAddr> {
-        let own = || self.node_addresses().into_iter().find(|node| node.id == self.node);
-        self.listen_peer.or_else(|| Some(own()?.peer.listen_addr()))
+        let own = || self.nodes.iter().find(|node| node.id == self.node);
+        self.values.listen_peer.or_else(|| Some(own()?.peer.listen_addr()))
     }
 
     /// Returns a warning if anyone on another machine can use the peer port, bound to `addr`.
@@ -97,12 +98,12 @@ impl Config {
     /// Returns a warning for each certificate that expires soon. A file that cannot be loaded is
     /// left to the start: it may not have been issued yet.
     pub(crate) fn certificate_warnings(&self) -> Vec<String> {
-        let peer = self
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.files(&self.cluster).load_as(NodeId(self.node)).ok()?.expires_at());
+        let peer =
+            self.values.tls.as_ref().and_then(|tls| {
+                tls.files(&self.cluster).load_as(NodeId(self.node)).ok()?.expires_at()
+            });
         let expiry = |tls: &Option<ClientTlsEntry>| tls.as_ref()?.files().load().ok()?.expires_at();
-        let (client, http) = (expiry(&self.client_tls), expiry(&self.values.http_tls));
+        let (client, http) = (expiry(&self.values.client_tls), expiry(&self.values.http_tls));
         let all = [("peer", peer), ("client", client), ("HTTP", http)].into_iter();
         all.filter_map(|(purpose, time)| engine::expiry_warning(purpose, time?)).collect()
     }

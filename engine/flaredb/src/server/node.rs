@@ -50,12 +50,12 @@ impl Node {
         config: &Config,
         prepare: impl FnOnce(&Server),
     ) -> Result<Self, StartError> {
+        let values = &config.values;
         // First: a port that is taken is known before anything runs.
-        let listener = config.http.map(engine::bind_listener).transpose()?;
-        let values = config.values();
+        let listener = values.http.map(engine::bind_listener).transpose()?;
         let mut ports = Vec::new();
         for (port, addr) in [
-            (Port::Standalone, config.standalone),
+            (Port::Standalone, values.standalone),
             (Port::Replica, values.sentinel_replica),
             (Port::Sentinel, values.sentinel),
         ] {
@@ -63,15 +63,15 @@ impl Node {
                 ports.push((port, addr, engine::bind_listener(addr)?));
             }
         }
-        let http_tls = values.http_tls.map(|tls| tls.files().load()).transpose()?;
-        let is_loopback = config.http.is_some_and(|addr| addr.ip().is_loopback());
-        let needs_certificate = config.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
+        let http_tls = values.http_tls.as_ref().map(|tls| tls.files().load()).transpose()?;
+        let is_loopback = values.http.is_some_and(|addr| addr.ip().is_loopback());
+        let needs_certificate = values.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
         let readers_are_clients = is_loopback && !needs_certificate;
         let access = Access::new(values.http_password.as_deref(), http_tls, readers_are_clients);
         let server = Server::new(config.settings());
-        config.zone.iter().for_each(|zone| server.set_zone(zone));
-        server.exchange().replicas.get_or_init(|| config.replicas);
-        server.set_sentinel_name(values.sentinel_name);
+        values.zone.iter().for_each(|zone| server.set_zone(zone));
+        server.exchange().replicas.get_or_init(|| values.replicas);
+        server.set_sentinel_name(values.sentinel_name.clone());
         server.names().configure(config);
         let mut engine_config = config.engine();
         engine_config.oldest_command_version = OLDEST_PEER_VERSION;
@@ -98,7 +98,7 @@ impl Node {
             .state_machine(move |id| Box::new(machines.state_machine_with_scripts(id, cluster_id)))
             .worker(move |shard| Box::new(Sequencer::new(shard, Arc::clone(&sequencers))))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
-        if let Some(cpus) = values.cpus {
+        if let Some(cpus) = values.cpus.clone() {
             builder = builder.cpus(cpus);
         }
         for (port, addr, socket) in ports {

@@ -111,9 +111,11 @@ pub(super) struct Replication {
 impl Replication {
     /// Makes the server enforce the stored users. Call it before clients can connect.
     pub(super) fn load(server: &Server, config: &Config) -> Self {
-        let (file, is_joining) = (UserFile::new(&config.data, config.cluster_id()), config.join);
+        let (file, is_joining) =
+            (UserFile::new(&config.data, config.cluster_id()), config.values.join);
         let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-        let password = config.password.as_ref().map(|text| PasswordHash::of(text.as_bytes()));
+        let password =
+            config.values.password.as_ref().map(|text| PasswordHash::of(text.as_bytes()));
         let stored = file.load().unwrap_or_default();
         let replicator = Replicator::new((NodeId(config.node), started), stored, password);
         let (table, standing) = replicator.current();

@@ -12,8 +12,9 @@ use super::Port;
 use crate::config::Config;
 use crate::sync::lock;
 
-/// The ports that releases before 0.1.4 lack. The standalone address has a message of its own.
-const LATER_PORTS: [Port; 2] = [Port::Replica, Port::Sentinel];
+/// The ports whose listen addresses travel with the names. That of the standalone port has a
+/// message of its own.
+const SENTINEL_PORTS: [Port; 2] = [Port::Replica, Port::Sentinel];
 
 #[derive(Debug, Default)]
 struct NodeNames {
@@ -21,7 +22,7 @@ struct NodeNames {
     hostname: Option<String>,
     /// The settings such as `advertise_standalone`.
     advertised: BTreeMap<Port, Address>,
-    /// The listen addresses of those [`LATER_PORTS`] that the node has.
+    /// The listen addresses of those [`SENTINEL_PORTS`] that the node has.
     bound: BTreeMap<Port, SocketAddr>,
 }
 
@@ -35,9 +36,9 @@ pub(crate) struct Names {
 impl Names {
     /// Call it once, before the engine starts.
     pub(crate) fn configure(&self, config: &Config) {
-        let values = config.values();
+        let values = &config.values;
         let _ = self.advertises_hostnames.set(values.advertise_hostnames);
-        for node in config.node_addresses() {
+        for node in &config.nodes {
             let is_own = node.id == config.node;
             let hostname = node.client.or_host_of(&node.peer).name().map(str::to_owned);
             if is_own && values.advertise_hostnames && hostname.is_none() {
@@ -87,7 +88,7 @@ impl Names {
         let advertised =
             |port| self.advertised(node, port).map(|it| it.to_string()).unwrap_or_default();
         let mut words = vec![self.hostname(node).unwrap_or_default(), advertised(Port::Standalone)];
-        for port in LATER_PORTS {
+        for port in SENTINEL_PORTS {
             if let Some(bound) = self.bound(node, port) {
                 words.push(format!("{}={bound}/{}", port.setting(), advertised(port)));
             }
@@ -115,6 +116,6 @@ impl Names {
 fn parse_port(word: &str) -> Option<(Port, SocketAddr, Option<Address>)> {
     let (setting, addresses) = word.split_once('=')?;
     let (bound, advertised) = addresses.split_once('/')?;
-    let port = LATER_PORTS.into_iter().find(|port| port.setting() == setting)?;
+    let port = SENTINEL_PORTS.into_iter().find(|port| port.setting() == setting)?;
     Some((port, bound.parse().ok()?, advertised.parse().ok()))
 }

@@ -30,8 +30,8 @@ const NICENESS: i32 = 10;
 
 /// Publishes the schedule and the newest backup, so that a restarted node never reports none.
 pub(crate) fn load(config: &Config, server: &Server) {
-    let values = config.values();
-    if let Some(path) = values.backup_dir {
+    let values = &config.values;
+    if let Some(path) = values.backup_dir.clone() {
         let newest = Directory::new(path, &config.cluster, config.node).newest(unix_seconds());
         server.backups().note_schedule(values.backup_interval, newest);
     }
@@ -39,8 +39,8 @@ pub(crate) fn load(config: &Config, server: &Server) {
 
 /// Starts the thread if `backup_dir` is set. Dropping it abandons a running backup.
 pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>> {
-    let values = config.values();
-    let Some(path) = values.backup_dir else { return Ok(None) };
+    let values = &config.values;
+    let Some(path) = values.backup_dir.clone() else { return Ok(None) };
     let ((client, server), (stop, stopped)) = (node.handles(), mpsc::channel());
     let schedule = Schedule {
         directory: Directory::new(path, &config.cluster, config.node),
