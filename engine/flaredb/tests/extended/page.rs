@@ -17,7 +17,7 @@ fn every_view_follows_slot_ownership() {
     let directory = test_support::temp_dir();
     let config = config(directory.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let node = Node::start(&config).unwrap();
-    let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
+    let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client.literal());
     let admin = |words: &str| retry_at(client, &format!("FLARE.ADMIN {words}"));
     let state = || serde_json::from_str::<serde_json::Value>(&get(addr, "/v1/state").1).unwrap();
     admin("CREATE 3 1");
