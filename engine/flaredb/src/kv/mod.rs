@@ -36,7 +36,7 @@ pub(crate) use format::answer::{
 };
 pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;
-pub(crate) use format::versions::GROUPS_VERSION;
+pub(crate) use format::versions::{GROUPS_VERSION, OLDEST_PEER_VERSION};
 pub use format::{Answer, Items, List, Query, Write, entry, glob, query};
 pub(crate) use format::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
 pub use group::distributed::CutTransactions;

@@ -8,6 +8,7 @@ use engine::{Client, Engine, Metrics, NodeId, NodeView, StartError};
 use server_common::http::listener::HttpPort;
 
 use crate::config::Config;
+use crate::kv::OLDEST_PEER_VERSION;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
 use crate::server::http::operations::DiskGauge;
@@ -18,9 +19,6 @@ use crate::server::sentinel_events::SentinelEvents;
 use crate::server::sequencer::Sequencer;
 use crate::server::{autopilot, idle, users};
 use crate::state::{Port, Server};
-
-/// The command version of release 0.1.4, the oldest that a peer may run.
-const OLDEST_PEER_VERSION: u8 = 16;
 
 /// A running node. Dropping it shuts it down.
 #[derive(Debug)]

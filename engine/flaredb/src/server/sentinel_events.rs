@@ -18,8 +18,7 @@ enum Change {
     Up(Instance),
     /// An election has replaced this master.
     Replaced(Instance),
-    /// The clients of the standalone port must leave this instance. They may use any node, because
-    /// those of earlier releases name themselves.
+    /// The clients of the standalone port must leave this instance. They may use any node.
     Left(Instance),
 }
 

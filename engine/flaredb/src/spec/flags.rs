@@ -31,7 +31,7 @@ pub(crate) const RANDOM: Flags = 1 << 15;
 pub(crate) const KEYSPACE: Flags = 1 << 16;
 /// Combines, stores or removes members without naming them. Command version 9 raised its limits.
 pub(crate) const BULK: Flags = 1 << 18;
-/// Uses consumer groups, so it waits until all nodes are known to support them.
+/// Uses consumer groups, which command version 12 introduced.
 pub(crate) const GROUPS: Flags = 1 << 20;
 /// May search all consumer groups of a stream, so it counts as slow although it is `FAST`.
 pub(crate) const ALL_GROUPS: Flags = 1 << 21;

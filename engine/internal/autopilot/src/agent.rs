@@ -12,7 +12,7 @@ use crate::record::Record;
 use crate::register::{HeartbeatReply, Register};
 use crate::to_json;
 
-/// Released log filters name this target.
+/// The target that operators name in log filters.
 const LOG_TARGET: &str = "flaredb::autopilot";
 /// The interval between heartbeats.
 const HEARTBEAT_MS: u64 = 500;

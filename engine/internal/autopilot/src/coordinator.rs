@@ -19,7 +19,7 @@ use crate::plant::AutopilotPlant;
 use crate::record::{Move, Record};
 use crate::wire::Parsed;
 
-/// Released log filters name this target.
+/// The target that operators name in log filters.
 const LOG_TARGET: &str = "flaredb::autopilot::coordinator";
 /// The most moves that run at once. The conductor limits how many of them transfer state.
 const MOVES_MAX: usize = 16;

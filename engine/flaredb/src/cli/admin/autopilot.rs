@@ -228,10 +228,6 @@ impl Session {
         };
         loop {
             match attempt(&mut self.remote) {
-                Err(AskError::Refused(text)) if text.contains("unknown subcommand") => {
-                    let text = "the node runs an older version without the autopilot; upgrade it";
-                    return Err(AskError::Refused(text.into()));
-                }
                 Err(AskError::Refused(text)) if is_temporary(&text) && Instant::now() < until => {}
                 result => return result,
             }

@@ -18,7 +18,7 @@ use super::reshard::{ReshardError, Resharder};
 use super::status::{self, name};
 use super::{GroupCommand, NodeCommand, SlotsCommand, autopilot};
 use crate::cli::dial::Dialer;
-use crate::kv::COMMAND_VERSION;
+use crate::kv::OLDEST_PEER_VERSION;
 
 /// Interval between polls of group leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -319,7 +319,6 @@ impl AdminSession {
 
     fn add(&mut self, node: NodeId, peer: &Address, client: SocketAddr) -> AdminResult {
         let found = self.cluster.who(client)?;
-        let version = self.cluster.command_version(client)?;
         let cores_fit = engine::shard_counts_fit(found.cores as u32, self.me.cores as u32);
         if (found.node, &found.cluster) != (node, &self.me.cluster) || !cores_fit {
             let Me { node: found, cluster, cores, .. } = found;
@@ -328,9 +327,8 @@ impl AdminSession {
         if found.groups != self.me.groups {
             return Err(AdminError::Groups { node, found: found.groups, wanted: self.me.groups });
         }
-        // The handshake would refuse it.
-        if version < COMMAND_VERSION {
-            return Err(ReshardError::OlderThanCluster(node).into());
+        if found.command_version < OLDEST_PEER_VERSION {
+            return Err(AdminError::TooOld(node));
         }
         let addrs = peer.resolve();
         let chosen = found.peer.filter(|found| addrs.contains(found)).or(addrs.first().copied());

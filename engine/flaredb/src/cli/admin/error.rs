@@ -7,6 +7,7 @@ use engine::{GroupId, NodeId};
 
 use super::goals::GoalError;
 use super::remote::AskError;
+use super::reshard::ReshardError;
 use super::run::RunError;
 use crate::placement::remedy;
 
@@ -22,6 +23,9 @@ pub(crate) enum AdminError {
     /// The placement change did not complete.
     #[error(transparent)]
     Run(#[from] RunError),
+    /// A split, merge or move of slots did not complete.
+    #[error(transparent)]
+    Reshard(#[from] ReshardError),
     /// The group argument is neither a number nor `all`.
     #[error("invalid group `{0}`: expected a group ID or `all`")]
     Group(String),
@@ -32,7 +36,7 @@ pub(crate) enum AdminError {
     #[error(
         "node mismatch at {at}: found node {found}, cluster {cluster}, {cores} cores; its `node` \
          must be the ID being added, and its `cluster` must match the other nodes. Its `cores` may \
-         differ only if it runs this version and the counts have a common multiple up to 1024"
+         differ only if the counts have a common multiple up to 1024"
     )]
     Other {
         /// The client address that was queried.
@@ -57,6 +61,9 @@ pub(crate) enum AdminError {
         /// The cluster's group count.
         wanted: u64,
     },
+    /// The handshake would refuse the node to add.
+    #[error("cannot add node {0}: it runs an earlier release; upgrade it first")]
+    TooOld(NodeId),
     /// `--peer` differs from the address the node listens on.
     #[error("node {node} listens for peers at {found}, not at {given}; use --peer {found}")]
     Peer {

@@ -125,8 +125,10 @@ pub(crate) struct Me {
     pub cluster: String,
     /// The core count.
     pub cores: u64,
-    /// The initial number of groups; zero if not reported.
+    /// The initial number of groups.
     pub groups: u64,
+    /// Zero if it reports none.
+    pub command_version: u8,
     /// The node's configured peer address.
     pub peer: Option<SocketAddr>,
 }
@@ -257,11 +259,6 @@ impl Cluster {
         me.map(|me| me.cores as usize).ok_or_else(malformed)
     }
 
-    /// Returns the command version of the node at a client address; zero if it reports none.
-    pub(super) fn command_version(&self, at: SocketAddr) -> Result<u8, AskError> {
-        Ok(parse_command_version(&Remote::new(at, self.dialer.clone()).ask(&["ME"])?))
-    }
-
     /// Returns the `replicas` setting of a member, if it reports one.
     pub(super) fn configured_replicas(&mut self, node: NodeId) -> Option<usize> {
         words(&self.ask(node, &["ME"]).ok()?).get("replicas")?.parse().ok()
@@ -312,17 +309,14 @@ fn words(line: &str) -> BTreeMap<&str, &str> {
     line.split_whitespace().filter_map(|word| word.split_once('=')).collect()
 }
 
-fn parse_command_version(text: &str) -> u8 {
-    words(text).get("commands").and_then(|version| version.parse().ok()).unwrap_or(0)
-}
-
 fn parse_me(text: &str) -> Option<Me> {
     let words = words(text.lines().next()?);
     Some(Me {
         node: NodeId(words.get("node")?.parse().ok()?),
         cluster: (*words.get("cluster")?).to_owned(),
         cores: words.get("cores")?.parse().ok()?,
-        groups: words.get("groups").and_then(|groups| groups.parse().ok()).unwrap_or(0),
+        groups: words.get("groups")?.parse().ok().filter(|groups| *groups > 0)?,
+        command_version: words.get("commands").and_then(|it| it.parse().ok()).unwrap_or(0),
         peer: words.get("peer").and_then(|addr| addr.parse().ok()),
     })
 }
@@ -333,8 +327,11 @@ mod tests {
 
     #[test]
     fn a_node_identity_is_parsed() {
-        let me = parse_me("node=2 cluster=0a cores=4 groups=6 peer=[::1]:8\n").unwrap();
+        let me = parse_me("node=2 cluster=0a cores=4 groups=6 peer=[::1]:8 commands=16\n").unwrap();
         let (cluster, peer) = ("0a".into(), "[::1]:8".parse().ok());
-        assert_eq!(me, Me { node: NodeId(2), cluster, cores: 4, groups: 6, peer });
+        assert_eq!(
+            me,
+            Me { node: NodeId(2), cluster, cores: 4, groups: 6, command_version: 16, peer }
+        );
     }
 }

@@ -1,6 +1,4 @@
 //! `flaredb admin node safe-to-stop`: whether every group keeps a working quorum without a node.
-//!
-//! It uses only the group reports, so it also works on the older versions of a rolling upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

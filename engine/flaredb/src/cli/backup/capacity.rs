@@ -79,7 +79,7 @@ impl Capacity {
             let owned =
                 assignments.iter().filter(|it| GroupId(it.group).number() == group.number());
             let slots: SlotSet = owned.map(|it| it.slots).collect();
-            let used = bytes_kept(cluster, group, &seen, initial, kept).unwrap_or(0);
+            let used = bytes_kept(cluster, group, &seen, kept).unwrap_or(0);
             for node in nodes.iter_mut().filter(|node| has_replica(&seen, node.id)) {
                 (node.slots, node.used) = (node.slots.union(&slots), node.used + used);
             }
@@ -199,15 +199,9 @@ fn has_replica(seen: &Seen, node: NodeId) -> bool {
 
 /// Returns the bytes of a group's keys in the slots `kept`. Unlike a node's total, they exclude
 /// flushed keys that are being freed.
-fn bytes_kept(
-    cluster: &mut Cluster,
-    group: GroupId,
-    seen: &Seen,
-    initial: SlotMap,
-    kept: &SlotSet,
-) -> Option<u64> {
+fn bytes_kept(cluster: &mut Cluster, group: GroupId, seen: &Seen, kept: &SlotSet) -> Option<u64> {
     let (leader, _) = seen.leader()?;
-    let owned = Owned::read(cluster, leader, group, initial).ok()?;
+    let owned = Owned::read(cluster, leader, group).ok()?;
     if owned.has_no_keys() || owned.slots().intersection(kept).is_empty() {
         return None;
     } else if owned.slots().difference(kept).is_empty() {

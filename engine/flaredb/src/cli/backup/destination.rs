@@ -47,8 +47,8 @@ impl Destination {
 
     /// Counts the keys. The result is zero only if every slot was seen empty.
     pub(crate) fn count_keys(&self) -> Result<u64, BackupError> {
-        let (mut cluster, slots, _) = discover(&self.reachable(), self.dialer.clone())?;
-        keys_of(&mut cluster, slots, self.timeout())
+        let (mut cluster, ..) = discover(&self.reachable(), self.dialer.clone())?;
+        keys_of(&mut cluster, self.timeout())
     }
 
     /// Reads the memory limits, as if the keys in the slots `replaced` were deleted. A cluster that

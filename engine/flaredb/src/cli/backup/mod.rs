@@ -177,9 +177,6 @@ pub(crate) enum BackupError {
     /// The new file would replace one of another kind. That one is kept.
     #[error("{0} is kept: it is not an RDB file; choose another name, or pass --replace")]
     NotABackup(PathBuf),
-    /// The node is too old to report its group count.
-    #[error("the node does not report its group count; upgrade it to use backup and restore")]
-    Groups,
     /// A group could not be read before the timeout. No backup was created.
     #[error("backup failed: could not read group {group} within {patience:?}: {why}")]
     Group {
@@ -276,7 +273,7 @@ fn dialer_for_all(connect: &ConnectOptions) -> Result<Dialer, BackupError> {
     let reply = Remote::new(connect.at.addr, dialer.clone()).command(&[STORED_KEYS]);
     match reply {
         Ok(Reply::Integer(count)) => Ok(dialer.with_databases(count.unsigned_abs())),
-        // An old cluster or a restricted user has only database 0.
+        // A restricted user has only database 0.
         Ok(_) | Err(AskError::Refused(_)) => Ok(dialer),
         Err(error) => Err(error.into()),
     }
@@ -288,10 +285,7 @@ fn discover(
 ) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
     let cluster = Cluster::find(connect.at.addr, dialer)?;
     let dialer = cluster.dialer();
-    let groups = usize::try_from(cluster.who(connect.at.addr)?.groups).unwrap_or(0);
-    if groups == 0 {
-        return Err(BackupError::Groups);
-    }
+    let groups = cluster.who(connect.at.addr)?.groups as usize;
     Ok((cluster, SlotMap::new(groups), dialer))
 }
 
@@ -339,7 +333,7 @@ pub(crate) fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let (mut cluster, slots, dialer) = discover(&options.connect, dialer)?;
     let timeout = options.connect.timeout;
     if !options.replace {
-        let there = keys_of(&mut cluster, slots, timeout)?;
+        let there = keys_of(&mut cluster, timeout)?;
         if there > 0 {
             return Err(BackupError::NotEmpty(there));
         }
@@ -398,13 +392,13 @@ fn report_skipped(contents: &Contents, options: &RestoreOptions) -> Result<(), B
 
 /// Counts the keys of the cluster. The count is zero only if every slot was seen empty, so it waits
 /// for slots that have no leader or are in transit.
-fn keys_of(cluster: &mut Cluster, initial: SlotMap, timeout: Duration) -> Result<u64, BackupError> {
+fn keys_of(cluster: &mut Cluster, timeout: Duration) -> Result<u64, BackupError> {
     let until = Instant::now() + timeout;
     let (mut unchecked, mut keys) = (SlotSet::from(SlotRange::ALL), BTreeMap::new());
     loop {
         let mut why = "no reachable group owns them".to_owned();
         for (group, seen) in cluster.look() {
-            match count_keys(cluster, group, &seen, initial, &mut keys) {
+            match count_keys(cluster, group, &seen, &mut keys) {
                 Ok(checked) => unchecked = unchecked.difference(&checked),
                 Err(error) => why = format!("group {group}: {error}"),
             }
@@ -426,11 +420,10 @@ fn count_keys(
     cluster: &mut Cluster,
     group: GroupId,
     seen: &Seen,
-    initial: SlotMap,
     keys: &mut BTreeMap<NodeId, u64>,
 ) -> Result<SlotSet, Box<dyn Error>> {
     let (leader, _) = seen.leader().ok_or("no reachable leader")?;
-    let before = Owned::read(cluster, leader, group, initial)?;
+    let before = Owned::read(cluster, leader, group)?;
     let count = keys.entry(leader).or_default();
     if before.has_no_keys() || *count > 0 {
         return Ok(before.slots());
@@ -438,7 +431,7 @@ fn count_keys(
     if let Reply::Integer(held) = cluster.command(leader, &[b"DBSIZE"])? {
         *count = u64::try_from(held).unwrap_or(0);
     }
-    Ok(before.kept_until(&Owned::read(cluster, leader, group, initial)?))
+    Ok(before.kept_until(&Owned::read(cluster, leader, group)?))
 }
 
 /// The longest value that the nodes take.

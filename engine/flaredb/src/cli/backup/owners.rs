@@ -5,7 +5,7 @@ use std::error::Error;
 
 use engine::{GroupId, NodeId};
 
-use crate::cli::admin::remote::{AskError, Cluster};
+use crate::cli::admin::remote::Cluster;
 use crate::kv::handoff::Ownership;
 use crate::slots::{Assignment, SlotMap, SlotSet, SlotTable};
 
@@ -14,50 +14,29 @@ use crate::slots::{Assignment, SlotMap, SlotSet, SlotTable};
 pub(super) struct Owned {
     /// Slots and epoch of each partition.
     partitions: Vec<(SlotSet, u32)>,
-    /// Whether the group is known to have had no keys.
+    /// Whether the group had no keys.
     is_empty: bool,
-    /// The memory of its partitions, or zero if it is unknown.
+    /// The memory of its partitions.
     bytes: u64,
-    /// False for a node without handoff support.
-    is_linearizable: bool,
 }
 
 impl Owned {
-    /// Reads the ownership of `group`, linearizably. A node without handoff support proves that
-    /// the `initial` map still applies.
+    /// Reads the ownership of `group`, linearizably.
     pub(super) fn read(
         cluster: &mut Cluster,
         leader: NodeId,
         group: GroupId,
-        initial: SlotMap,
     ) -> Result<Self, Box<dyn Error>> {
-        match cluster.ask(leader, &["OWNERSHIP", &group.0.to_string()]) {
-            Ok(json) => {
-                let Ownership { partitions, .. } = serde_json::from_str(&json)?;
-                let is_empty = partitions.iter().all(|partition| partition.keys == 0);
-                let bytes = partitions.iter().map(|partition| partition.bytes).sum();
-                let partitions = partitions.into_iter().map(|p| (p.slots, p.epoch)).collect();
-                Ok(Self { partitions, is_empty, bytes, is_linearizable: true })
-            }
-            Err(AskError::Refused(text)) if text.contains("unknown subcommand") => {
-                let partition = initial.range_of(group).map(|range| (range.into(), 0));
-                Ok(Self {
-                    partitions: partition.into_iter().collect(),
-                    is_empty: false,
-                    bytes: 0,
-                    is_linearizable: false,
-                })
-            }
-            Err(error) => Err(error.into()),
-        }
+        let json = cluster.ask(leader, &["OWNERSHIP", &group.0.to_string()])?;
+        let Ownership { partitions, .. } = serde_json::from_str(&json)?;
+        let is_empty = partitions.iter().all(|partition| partition.keys == 0);
+        let bytes = partitions.iter().map(|partition| partition.bytes).sum();
+        let partitions = partitions.into_iter().map(|p| (p.slots, p.epoch)).collect();
+        Ok(Self { partitions, is_empty, bytes })
     }
 
     pub(super) fn slots(&self) -> SlotSet {
         SlotSet::union_of(self.partitions.iter().map(|(slots, _)| slots))
-    }
-
-    pub(super) fn is_linearizable(&self) -> bool {
-        self.is_linearizable
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -104,7 +83,6 @@ mod tests {
                 partitions: partitions.iter().map(partition).collect(),
                 is_empty: false,
                 bytes: 0,
-                is_linearizable: false,
             }
         };
         let before = owned(&[(0, 99, 0), (200, 299, 3)]);

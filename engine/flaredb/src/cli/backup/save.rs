@@ -187,7 +187,7 @@ impl Source {
         until: Instant,
     ) -> Result<Kv, Box<dyn Error>> {
         let (leader, before) = seen.leader().ok_or("no reachable leader")?;
-        Owned::read(&mut self.cluster, leader, group, self.initial)?;
+        Owned::read(&mut self.cluster, leader, group)?;
         // In a later term, the node may have forwarded that read.
         let after = self.cluster.ask(leader, &["STATUS", &group.0.to_string()])?;
         if decode(&AdminStep::status(), after)?.term != before.term {
@@ -220,17 +220,17 @@ impl Source {
     ) -> Result<Option<(Kv, SlotSet)>, Box<dyn Error>> {
         let leader_of = |group| groups.get(&group).and_then(Seen::leader).map(|(node, _)| node);
         let leader = leader_of(group).ok_or("no reachable leader")?;
-        let before = Owned::read(&mut self.cluster, leader, group, self.initial)?;
+        let before = Owned::read(&mut self.cluster, leader, group)?;
         let slots = before.slots().intersection(&file.unwritten);
         let Some(slot) = slots.first() else { return Ok(None) };
         // The read below may need a log entry, to advance the clock or to wait for a transaction.
-        let waits = !self.is_disk_full || !before.is_linearizable();
+        let waits = !self.is_disk_full;
         if waits {
             // Only the leader of the slot's owner replies, and only after applying all acknowledged
             // writes and transactions. The second read proves that this group was the owner.
             let number = slot.to_string();
             self.cluster.command(leader, &[b"CLUSTER", b"COUNTKEYSINSLOT", number.as_bytes()])?;
-            let after = Owned::read(&mut self.cluster, leader, group, self.initial)?;
+            let after = Owned::read(&mut self.cluster, leader, group)?;
             if !before.kept_until(&after).contains(slot) {
                 return Err("its slots are moving".into());
             }
@@ -242,13 +242,13 @@ impl Source {
         unrecorded.retain(|other| *other != group && !self.recorded.contains(other));
         for &other in &unrecorded {
             let leader = leader_of(other).ok_or("a transaction's coordinator has no leader")?;
-            Owned::read(&mut self.cluster, leader, other, self.initial)?;
+            Owned::read(&mut self.cluster, leader, other)?;
             file.transactions.add_work(&self.download(leader, other, until)?);
             self.recorded.insert(other);
         }
         if !unrecorded.is_empty() {
             drop(kv);
-            Owned::read(&mut self.cluster, leader, group, self.initial)?;
+            Owned::read(&mut self.cluster, leader, group)?;
             kv = self.download(leader, group, until)?;
         }
         let slots = kv.ownership().slots().intersection(&file.unwritten);
@@ -264,7 +264,7 @@ impl Source {
     ) -> Result<Kv, Box<dyn Error>> {
         let (cluster, id) = (&mut self.cluster, group.0.to_string());
         let applied = decode(&AdminStep::status(), cluster.ask(leader, &["STATUS", &id])?)?.applied;
-        // This needs no disk space. It fails if the node is older, or has a later snapshot by now.
+        // This needs no disk space. It fails if the node has a later snapshot by now.
         // A leader with a full disk may have applied entries that only its followers have stored.
         let others = cluster.nodes().into_iter().filter(|node| *node != leader);
         for node in std::iter::once(leader).chain(others.filter(|_| self.is_disk_full)) {

@@ -44,10 +44,6 @@ impl UserSource {
         for &node in nodes.iter().filter(|_| !is_skipped) {
             match cluster.command(node, &[b"ACL", b"LIST"]) {
                 Ok(reply) => copies.push(UserList::of_reply(&reply)),
-                // A cluster with a node of an earlier version has no users.
-                Err(AskError::Refused(text)) if text.contains("unknown command") => {
-                    copies.push(UserList::default());
-                }
                 Err(AskError::Refused(text)) if is_retryable(text.as_bytes()) => {}
                 Err(AskError::Unreachable { .. }) => {}
                 Err(error) => refusal = Some(error),

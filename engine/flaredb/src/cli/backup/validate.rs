@@ -95,7 +95,7 @@ impl Filter {
     pub(crate) fn database_remedy(&self) -> &'static str {
         match self.databases {
             Some(_) => "raise `databases` in [tuning], or select one database with --database",
-            None => "upgrade all nodes and allow FLARE.STOREDKEYS, or select one with --database",
+            None => "allow the user FLARE.STOREDKEYS, or select one with --database",
         }
     }
 

@@ -54,10 +54,10 @@ pub(super) fn age(seconds: u64) -> String {
 pub(super) fn handoff(handoff: &HandoffStats) -> String {
     let HandoffStats { from, to, percent, slots, .. } = handoff;
     let (phase, copied) = (handoff.phase(), bytes(handoff.copied_bytes));
-    let rate = handoff.bytes_per_second.map(|rate| format!(" at {}/s", bytes(rate)));
+    let rate = bytes(handoff.bytes_per_second);
     let left = handoff.remaining_seconds.map(|seconds| format!(", {} left", age(seconds)));
-    let [rate, left] = [rate, left].map(Option::unwrap_or_default);
-    format!("group {from} -> {to}: {phase}, {percent}%, {copied}{rate}{left}, slots {slots}")
+    let left = left.unwrap_or_default();
+    format!("group {from} -> {to}: {phase}, {percent}%, {copied} at {rate}/s{left}, slots {slots}")
 }
 
 /// Describes the first `limit` transfers in one line each, and counts the rest in another.

@@ -146,12 +146,12 @@ mod tests {
                     "id": place + 1, "peer_addr": peer, "client_addr": client, "connected": true
                 })
             };
-            let state = serde_json::from_value(serde_json::json!({
+            let state = NodeState::with_defaults(serde_json::json!({
                 "version": "", "node": 2, "uptime_seconds": 0, "fsync_micros": null, "ok": true,
                 "nodes": nodes.iter().enumerate().map(node).collect::<Vec<_>>(),
                 "groups": [], "cores": [], "stages": {}
             }));
-            let all = neighbours(one.parse().unwrap(), &state.unwrap());
+            let all = neighbours(one.parse().unwrap(), &state);
             all.iter().map(|(_, addr)| addr.to_string()).collect::<Vec<_>>()
         };
         let here = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];

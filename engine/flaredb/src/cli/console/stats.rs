@@ -57,7 +57,7 @@ pub(super) struct NodeStats {
     pub(super) peer_port_open: bool,
     pub(super) memory_limit: Option<u64>,
     pub(super) memory_used: Option<u64>,
-    /// The memory use of the whole process. An earlier version does not report it.
+    /// The memory use of the whole process.
     pub(super) process_bytes: Option<u64>,
     pub(super) cgroup_limit: Option<u64>,
     pub(super) memory_state: MemoryState,
@@ -284,7 +284,7 @@ fn groups(now: &Sample) -> Vec<GroupStats> {
                 group: group.id,
                 first_slot: group.first_slot,
                 last_slot: group.last_slot,
-                slots: group.slots(),
+                slots: group.slots.clone(),
                 leader: group.leader,
                 commands_per_second,
                 core: group.core,
@@ -333,21 +333,21 @@ mod tests {
     use super::*;
     use crate::cli::console::{COLUMNS, status, top};
 
-    /// The state of a node without handoff support. Node 1 leads the only group.
-    fn old_state(node: u64) -> Value {
+    /// The state of a node without handoffs and transfers. Node 1 leads the only group.
+    fn idle_state(node: u64) -> Value {
         json!({
             "version": "", "node": node, "uptime_seconds": 0, "fsync_micros": null, "ok": true,
             "nodes": [], "cores": [], "stages": {},
             "groups": [{
-                "id": 1, "first_slot": 0, "last_slot": 16_383, "leader": 1, "core": 0,
-                "here": true, "keys": 0, "bytes": 0, "applied": 1, "lag": null
+                "id": 1, "first_slot": 0, "last_slot": 16_383, "slots": [[0, 16_383]],
+                "leader": 1, "here": true, "applied": 1
             }]
         })
     }
 
     fn overview(states: &[&Value]) -> Overview {
         let node = |state: &&Value| {
-            (([127, 0, 0, 1], 1).into(), Ok(serde_json::from_value((*state).clone()).unwrap()))
+            (([127, 0, 0, 1], 1).into(), Ok(NodeState::with_defaults((*state).clone())))
         };
         let nodes = states.iter().map(node).collect();
         let sample = Sample { at: std::time::Instant::now(), nodes };
@@ -355,24 +355,19 @@ mod tests {
     }
 
     #[test]
-    fn an_old_node_has_one_range_per_group() {
-        assert_eq!(overview(&[&old_state(1)]).groups[0].slots.to_string(), "0-16383");
-    }
-
-    #[test]
     fn a_follower_reports_a_handoff_only_in_place_of_its_leader() {
-        let mut follower = old_state(2);
+        let mut follower = idle_state(2);
         follower["handoffs"] = json!([{
             "from": 1, "to": 2, "slots": [[5, 9]], "percent": 50, "copied_bytes": 7,
-            "throttled": false, "released": false
+            "bytes_per_second": 0, "throttled": false, "released": false
         }]);
         assert_eq!(overview(&[&follower]).handoffs[0].slots.to_string(), "5-9");
-        assert!(overview(&[&follower, &old_state(1)]).handoffs.is_empty());
+        assert!(overview(&[&follower, &idle_state(1)]).handoffs.is_empty());
     }
 
     #[test]
     fn a_handoff_shows_its_rate_and_remaining_time() {
-        let mut state = old_state(1);
+        let mut state = idle_state(1);
         state["handoffs"] = json!([{
             "from": 1, "to": 2, "slots": [[5, 9]], "percent": 50, "copied_bytes": 8,
             "bytes_per_second": 2, "remaining_seconds": 4, "throttled": false, "released": false
@@ -390,15 +385,15 @@ mod tests {
     }
 
     #[test]
-    fn an_old_node_has_no_transfers() {
-        let overview = overview(&[&old_state(1)]);
+    fn a_node_without_transfers_shows_none() {
+        let overview = overview(&[&idle_state(1)]);
         assert_eq!(serde_json::to_value(&overview).unwrap()["transfers"], json!([]));
         assert!(!status::text(&overview).contains("snapshot"));
     }
 
     #[test]
     fn the_transfers_of_all_nodes_are_shown_and_do_not_affect_health() {
-        let (mut sender, mut receiver) = (old_state(1), old_state(2));
+        let (mut sender, mut receiver) = (idle_state(1), idle_state(2));
         sender["transfers"] = json!([sending(7)]);
         receiver["transfers"] = json!([
             {
@@ -415,7 +410,7 @@ mod tests {
                 "description": "new"
             }
         ]);
-        let overview = overview(&[&receiver, &sender, &old_state(3)]);
+        let overview = overview(&[&receiver, &sender, &idle_state(3)]);
         let lines = [
             "group 7 on node 1: sending to node 2\n",
             "group 7 on node 2: receiving from node 1\n",
@@ -430,7 +425,7 @@ mod tests {
 
     #[test]
     fn a_long_list_of_transfers_is_complete_only_in_json() {
-        let mut state = old_state(1);
+        let mut state = idle_state(1);
         state["transfers"] = Value::Array((1..=12).map(sending).collect());
         let overview = overview(&[&state]);
         let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS));

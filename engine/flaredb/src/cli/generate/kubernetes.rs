@@ -20,8 +20,7 @@ backup_interval = "1day"
 backup_keep = 2
 # Fixed at the first start. The autopilot and `flaredb admin group resize` add groups."#;
 
-/// The password files are variables, so that the tools find them too. So are the Sentinel ports,
-/// because a pod that still runs 0.1.3 would refuse them in the shared file.
+/// The password files are variables, so that the tools find them too.
 const ENVIRONMENT: &str = r#"env:
   - { name: FLAREDB_PASSWORD_FILE, value: /etc/flaredb/passwords/client }
   - { name: FLAREDB_HTTP_PASSWORD_FILE, value: /etc/flaredb/passwords/http }

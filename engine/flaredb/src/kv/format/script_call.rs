@@ -22,7 +22,7 @@ const RESP3: u8 = 1;
 
 const READ_ONLY: u8 = 1 << 1;
 
-/// The caller may select databases. Earlier versions ignore it.
+/// The caller may select databases.
 const HAS_DATABASES: u8 = 1 << 2;
 
 /// A database other than 0 is selected. Its number (varint) follows the flags.

@@ -2,11 +2,14 @@
 //! apply.
 //!
 //! The meaning of an entry never changes. New behaviour needs a new operation code at the end of
-//! its list. A release adds one version, so new entries have the unreleased version 16 and extend
-//! the last row of `LAST` in `partition/entry_version.rs`.
+//! its list. A release adds at most one version, with a row of `LAST` in
+//! `partition/entry_version.rs`. The earlier versions below classify the entries of stored logs.
 
 /// The highest command version that this build can apply.
 pub const COMMAND_VERSION: u8 = 16;
+
+/// The command version of release 0.1.4, the oldest that a peer may run.
+pub(crate) const OLDEST_PEER_VERSION: u8 = 16;
 
 /// The command version that introduced lists, sets, sorted sets, streams and scripts.
 pub(crate) const COLLECTION_VERSION: u8 = 5;

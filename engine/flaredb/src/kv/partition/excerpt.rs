@@ -3,7 +3,7 @@
 //! | operand | meaning |
 //! |---|---|
 //! | Key, length-prefixed | |
-//! | Two varints and a byte | Ignored. With zeros, no leader before 0.1.3 refuses the query |
+//! | Two varints and a byte | Reserved: written as zeros, and ignored |
 //! | Types (1 byte) | A value of one of these types is returned whole |
 //! | Size (varint) | So is a value of up to this many bytes |
 //! | List of names, length-prefixed | The fields or pages to return of any other value |

@@ -129,7 +129,7 @@ pub(super) struct Partition {
     pub(super) work: engine::Counter,
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) expired: u64,
-    /// It has held a collection, so every node of the cluster supports them.
+    /// It has held a collection. Its snapshots then say so in a marker.
     pub(super) had_collections: bool,
     /// It has changes that must be rolled back or kept.
     is_speculating: bool,

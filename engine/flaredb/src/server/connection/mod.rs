@@ -155,12 +155,6 @@ enum State {
     Streaming(Bytes),
 }
 
-// These auto traits are a part of the released API.
-const _: () = {
-    const fn check<T: Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    check::<Connection>();
-};
-
 impl Connection {
     /// Creates the state of a new connection. Call it from the engine builder's `protocol` factory.
     #[must_use]

@@ -129,7 +129,7 @@ fn security_warnings(state: &NodeState) -> Vec<String> {
 
 /// Warns about the groups with too few voters.
 fn short_groups(state: &NodeState) -> Option<String> {
-    let wanted = state.replicas?.min(state.nodes.len());
+    let wanted = state.replicas.min(state.nodes.len());
     // A replica that is joining knows no voters yet.
     let short = state.groups.iter().filter(|group| (1..wanted).contains(&group.voters.len()));
     let short = Vec::from_iter(short.map(|group| group.id));
@@ -222,7 +222,7 @@ mod tests {
                 "version": "", "node": node, "zone": zone, "uptime_seconds": uptime, "ok": true,
                 "nodes": [], "cores": [], "stages": {}, "groups": groups
             });
-            serde_json::from_value(document).unwrap()
+            NodeState::with_defaults(document)
         };
         let nodes =
             [(1, "a", 99), (2, "a", 9), (3, "b", 9), (4, "c", 9), (5, "c", 99), (6, "c", 9)];

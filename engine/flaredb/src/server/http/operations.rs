@@ -55,7 +55,7 @@ pub(crate) struct AutopilotState {
     /// Whether an admin command or another operation keeps new changes from starting.
     paused: bool,
     /// The group of the record, if this node sees no quorum in it. The autopilot then changes
-    /// nothing, and the other fields may be outdated. Older nodes omit this.
+    /// nothing, and the other fields may be outdated.
     group_without_quorum: Option<u64>,
     /// The nodes that have been absent for the grace period.
     dead: Vec<u64>,

@@ -58,8 +58,8 @@ pub(crate) struct HandoffStats {
     pub(crate) slots: Ranges,
     pub(crate) percent: u8,
     pub(crate) copied_bytes: u64,
-    /// The rate over the last few seconds. Older nodes omit this.
-    pub(crate) bytes_per_second: Option<u64>,
+    /// The rate over the last few seconds.
+    pub(crate) bytes_per_second: u64,
     /// An estimate. `None` below one percent, or without progress.
     pub(crate) remaining_seconds: Option<u64>,
     /// Writes to the slots are slowed down, so that the copy can catch up.
@@ -78,7 +78,7 @@ impl HandoffStats {
             slots: job.slots.ranges().iter().copied().collect(),
             percent: job.percent,
             copied_bytes: job.copied_bytes,
-            bytes_per_second: Some(rate),
+            bytes_per_second: rate,
             remaining_seconds: job.remaining_seconds(rate),
             throttled: job.throttled,
             released: job.released,

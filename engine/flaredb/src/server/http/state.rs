@@ -20,22 +20,22 @@ use crate::state::topology::Health;
 
 /// Durations are counted below 2^n microseconds, for n from 0 to this.
 const POWERS: u32 = 24;
-/// `first_slot` and `last_slot` of a group without slots. Older tools require numbers there.
+/// `first_slot` and `last_slot` of a group without slots. Release 0.1.4 requires numbers there.
 const EMPTY_RANGE: (u16, u16) = (1, 0);
 pub(super) const HOT_KEYS_MAX: usize = 10;
 
 /// A node and what it sees.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct NodeState {
     pub(crate) version: String,
     pub(crate) node: u64,
-    /// The setting `cluster`. Older nodes omit this.
-    cluster_name: Option<String>,
+    /// The setting `cluster`.
+    cluster_name: String,
     /// In hexadecimal; `None` until a new or upgraded cluster has one.
     pub(crate) cluster_uuid: Option<String>,
     pub(crate) zone: Option<String>,
-    /// The voters that a group should have, as far as there are nodes. Older nodes omit this.
-    pub(crate) replicas: Option<usize>,
+    /// The voters that a group should have, as far as there are nodes.
+    pub(crate) replicas: usize,
     pub(crate) uptime_seconds: u64,
     /// The latency of one durable write to the data directory, measured at startup.
     pub(crate) fsync_micros: Option<u64>,
@@ -44,23 +44,16 @@ pub(crate) struct NodeState {
     pub(crate) nodes: Vec<PeerState>,
     pub(crate) groups: Vec<GroupState>,
     /// The handoffs whose source has a replica here.
-    #[serde(default)]
     pub(crate) handoffs: Vec<HandoffStats>,
-    /// The snapshot transfers of this node. Older nodes omit this.
-    #[serde(default)]
+    /// The snapshot transfers of this node.
     pub(crate) transfers: Vec<TransferStats>,
-    #[serde(default)]
     pub(crate) slots_in_transit: Ranges,
-    #[serde(default)]
     pub(crate) transactions: TransactionState,
-    #[serde(default)]
     pub(crate) cross_group: CrossGroupWork,
-    #[serde(default)]
     pub(crate) local_reads: LocalReads,
     /// Whether anyone on another machine can use the peer port.
-    #[serde(default)]
     pub(crate) peer_port_open: bool,
-    /// Peers that are admitted in plaintext, and expiring certificates. Older nodes omit this.
+    /// Peers that are admitted in plaintext, and expiring certificates. Release 0.1.4 omits this.
     #[serde(default)]
     pub(crate) security_warnings: Vec<String>,
     /// `memory_bytes_max`, or else the limit of the cgroup.
@@ -71,17 +64,13 @@ pub(crate) struct NodeState {
     pub(crate) process_bytes: Option<u64>,
     /// The limit of the cgroup, which applies to `process_bytes`.
     pub(crate) cgroup_limit: Option<u64>,
-    #[serde(default)]
     pub(crate) memory_state: MemoryState,
     /// The nodes that are known to be over their memory limit.
-    #[serde(default)]
     pub(crate) full_nodes: Vec<u64>,
-    /// Older nodes omit these three.
     disk: Option<DiskState>,
     autopilot: Option<AutopilotState>,
     pub(super) backup: Option<BackupState>,
     /// The busiest keys of this node's clients. Sampling starts with the first request for them.
-    #[serde(default)]
     pub(crate) hot_keys: Vec<HotKey>,
     /// Counters and gauges by name, for each core.
     pub(crate) cores: Vec<BTreeMap<String, u64>>,
@@ -89,21 +78,20 @@ pub(crate) struct NodeState {
     pub(crate) stages: BTreeMap<String, StageState>,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct PeerState {
     pub(crate) id: u64,
     pub(crate) peer_addr: String,
     pub(crate) client_addr: Option<String>,
-    /// The host name of its cluster port, if it has one. Older nodes omit this.
+    /// The host name of its cluster port, if it has one.
     pub(crate) hostname: Option<String>,
     pub(crate) connected: bool,
     #[serde(flatten)]
     pub(crate) condition: ConditionState,
 }
 
-/// A [`NodeCondition`]. It has the defaults for a node that is down or of an older version.
+/// A [`NodeCondition`]. It has the defaults for a node that is down.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
 pub(crate) struct ConditionState {
     pub(crate) impairment: Option<String>,
     pub(crate) avoids_leading: bool,
@@ -135,19 +123,17 @@ pub(crate) struct HotKey {
     pub(crate) commands_per_second: u64,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct GroupState {
     pub(crate) id: u64,
     /// With `last_slot`, the group's first range, or [`EMPTY_RANGE`].
     pub(crate) first_slot: u16,
     pub(crate) last_slot: u16,
-    /// All its ranges. Older nodes omit this; use [`GroupState::slots`].
-    slots: Option<Ranges>,
+    /// All its ranges.
+    pub(crate) slots: Ranges,
     pub(crate) leader: Option<u64>,
-    #[serde(default)]
     pub(crate) voters: Vec<u64>,
     /// The keys per second that this node's clients use in it, sampled like the hot keys.
-    #[serde(default)]
     pub(crate) commands_per_second: u64,
     /// The core that has it, the same on every node.
     pub(crate) core: usize,
@@ -159,16 +145,8 @@ pub(crate) struct GroupState {
     /// If it is led here: by how many entries the other members are behind, by node.
     pub(crate) lag: Option<BTreeMap<u64, u64>>,
     /// The voters that add no redundancy and why, by node. If there are any, the group is
-    /// under-replicated. Older nodes omit this.
-    #[serde(default)]
+    /// under-replicated.
     pub(crate) faults: BTreeMap<u64, String>,
-}
-
-impl GroupState {
-    pub(crate) fn slots(&self) -> Ranges {
-        let only = SlotRange { first: self.first_slot, last: self.last_slot };
-        self.slots.clone().unwrap_or_else(|| Ranges::from_iter([only]))
-    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -210,7 +188,7 @@ impl NodeState {
                 id: spec.id.number(),
                 first_slot,
                 last_slot,
-                slots: Some(slots),
+                slots,
                 leader: view.leader(spec.id).map(|node| node.0),
                 voters: spec.replicas.iter().map(|node| node.0).collect(),
                 commands_per_second: sample.groups.get(&spec.id.number()).map_or(0, rate),
@@ -244,10 +222,10 @@ impl NodeState {
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: view.node().0,
-            cluster_name: Some(source.cluster.to_string()),
+            cluster_name: source.cluster.to_string(),
             cluster_uuid: view.cluster_uuid().map(|uuid| format!("{uuid:032x}")),
             zone: server.exchange().zone.get().cloned(),
-            replicas: Some(server.wanted_voters()),
+            replicas: server.wanted_voters(),
             hot_keys: sample.top(COMMANDS, HOT_KEYS_MAX).into_iter().map(hot_key).collect(),
             uptime_seconds: view.uptime().as_secs(),
             fsync_micros: view.fsync().map(|time| time.as_micros() as u64),
@@ -307,4 +285,24 @@ fn stages(source: &Source) -> BTreeMap<String, StageState> {
         (name.to_owned(), state)
     };
     names.map(stage).collect()
+}
+
+#[cfg(test)]
+impl NodeState {
+    /// Parses a state in which the node, its peers and its groups may omit fields.
+    pub(crate) fn with_defaults(mut state: serde_json::Value) -> Self {
+        fn complete(given: &mut serde_json::Value, defaults: impl Serialize) {
+            for (name, default) in serde_json::json!(defaults).as_object().unwrap() {
+                given.as_object_mut().unwrap().entry(name).or_insert_with(|| default.clone());
+            }
+        }
+        complete(&mut state, Self::default());
+        for peer in state["nodes"].as_array_mut().unwrap() {
+            complete(peer, PeerState::default());
+        }
+        for group in state["groups"].as_array_mut().unwrap() {
+            complete(group, GroupState::default());
+        }
+        serde_json::from_value(state).unwrap()
+    }
 }

@@ -66,7 +66,6 @@ impl Server {
     /// `SPUBLISH`. Returns the number of receivers on this node. Never blocks. A message on a
     /// channel of Redis Sentinel is dropped.
     pub fn publish(&self, channel: &[u8], payload: &[u8], sharded: bool) -> u64 {
-        // An older leader may have run the script, and older peers would deliver the message.
         if is_sentinel_channel(channel) {
             return 0;
         }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::inbox::{Frame, Inbox};
-use super::reserved::is_sentinel_channel;
 use super::survey::Tally;
 use super::wire::{Kind, Message, Operation};
 use crate::kv::glob::Pattern;
@@ -119,10 +118,6 @@ impl Registry {
         let names = &self.names[request.kind as usize];
         let mut tally = Tally::default();
         match (request.operation, &request.items[..]) {
-            // Nodes of releases up to 0.1.2 accept such a message, and send it on.
-            (Operation::Publish, [channel, _]) if is_sentinel_channel(channel) => {
-                tally.counts.push(0);
-            }
             (Operation::Publish, [channel, payload]) => {
                 tally.counts.push(self.deliver(request.kind, channel, payload, |_| true));
             }

@@ -120,19 +120,6 @@ fn a_silent_peer_delays_only_one_survey() {
 }
 
 #[test]
-fn an_older_peers_message_on_a_channel_of_sentinel_is_not_delivered() {
-    let node = node();
-    let _subscribers = [(1, Kind::Channel, "+switch-master"), (2, Kind::Pattern, "*")]
-        .map(|(client, kind, name)| subscribe(&node, client, kind, name.as_bytes()));
-    for (channel, is_delivered) in [("+switch-master", false), ("+1", true)] {
-        let message = Message::new(Operation::Publish, Kind::Channel, [channel.as_bytes(), b"m"]);
-        node.receive(PEER, &Message { survey: 1, ..message }.encode());
-        assert_eq!(node.stats().waiting_bytes > 0, is_delivered, "{channel}");
-        assert!(node.messenger.take(PEER).is_some(), "the publisher waits for the reply");
-    }
-}
-
-#[test]
 fn the_bytes_of_a_message_do_not_change() {
     let message = Message::new(Operation::Publish, Kind::Shard, [&b"c"[..], b"hi"]);
     let bytes = Message { survey: 7, ..message }.encode();

@@ -88,7 +88,7 @@ pub(crate) struct Election {
     unopposed_ms: u64,
     /// How long this node has been serving since its start.
     served_ms: u64,
-    /// The latest report of each peer. Releases before 0.1.4 send none.
+    /// The latest report of each peer.
     reports: BTreeMap<NodeId, Report>,
     sent: Option<Report>,
 }

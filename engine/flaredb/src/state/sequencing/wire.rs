@@ -30,8 +30,7 @@ pub(crate) enum Header {
         status: Status,
     },
     Hint(Hint),
-    /// The sender's runs whose clients have left. Each still gets a result. Nodes before 0.1.3
-    /// ignore this message.
+    /// The sender's runs whose clients have left. Each still gets a result.
     Withdraw {
         anchor: Anchor,
         sequences: BTreeSet<Sequence>,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use engine::{GroupId, Op, StateMachine};
 use flaredb::resp::reply::Reply;
 use flaredb::slots::slot_of;
 
@@ -97,23 +96,6 @@ fn a_read_within_the_limit_is_served_however_its_values_are_spread() {
         assert!(bytes <= 2 * REPLY_BYTES_MAX);
     }
     assert_eq!(host.logs.concat().len(), logged, "the reads took locks");
-}
-
-#[test]
-fn a_read_needs_no_locks_if_a_leader_has_an_older_version() {
-    let (mut host, mut client, tags) = many_groups();
-    tags.iter().for_each(|tag| _ = client.text(&mut host, &format!("SET {tag} 1")));
-    client.feed(&host, format!("MGET {}\r\n", tags.join(" ")).as_bytes());
-    while let Some((group, op, ticket)) = client.requests.pop_front() {
-        let Op::Read(query) = op else { panic!("the read takes locks") };
-        let (mut query, mut reply) = (query.to_vec(), Vec::new());
-        if group == GroupId(7) && query[1] > 31 {
-            query[1] = u8::MAX;
-        }
-        host.groups[group.0 as usize - 1].read(&query, &mut reply);
-        client.settle(&host, ticket, Ok(reply.into()));
-    }
-    assert!(client.output.ends_with("$1\r\n1\r\n".repeat(GROUPS).as_bytes()));
 }
 
 #[test]

@@ -208,8 +208,7 @@ impl<'a> Client<'a> {
         ids.max().unwrap_or(GroupId(number))
     }
 
-    /// Merges the slot tables of all reachable nodes. Older versions have none, and no slot can
-    /// have moved while they run.
+    /// Merges the slot tables of all reachable nodes.
     pub(super) fn slot_table(&mut self, initial: SlotMap) -> SlotTable {
         let table = SlotTable::new(initial);
         for node in self.reachable() {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use engine::{GROUP_NUMBER_MAX, NodeId};
 
-use crate::cli::admin::error::AdminError;
 use crate::cli::admin::goals::GoalError;
 use crate::cli::admin::remote::AskError;
 use crate::placement::remedy;
@@ -12,7 +11,7 @@ use crate::slots::SlotSet;
 
 /// Why a resharding command failed. Groups are identified by number.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::cli::admin) enum ReshardError {
+pub(crate) enum ReshardError {
     #[error(transparent)]
     Ask(#[from] AskError),
     #[error("{}{}", .0, remedy(.0))]
@@ -97,17 +96,4 @@ pub(in crate::cli::admin) enum ReshardError {
          their initial slots again; use a number above {initial}"
     )]
     InitialNumber { group: u64, initial: u64 },
-    #[error("cannot add node {0}: it runs an earlier release; upgrade it first")]
-    OlderThanCluster(NodeId),
-}
-
-/// [`AdminError`] is public and exhaustive, so errors without a variant there become text.
-impl From<ReshardError> for AdminError {
-    fn from(error: ReshardError) -> Self {
-        match error {
-            ReshardError::Ask(error) => error.into(),
-            ReshardError::Goal(error) => error.into(),
-            error => AskError::Refused(error.to_string()).into(),
-        }
-    }
 }

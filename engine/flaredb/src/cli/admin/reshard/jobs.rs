@@ -102,7 +102,7 @@ fn start(client: &mut Client<'_>, job: Job) -> Result<bool, ReshardError> {
     let mut words = vec!["HANDOFF"];
     words.extend(numbers.iter().map(String::as_str).chain(retire.then_some("RETIRE")));
     let mut rejected = None;
-    // A node may reject the job because it has not yet heard of a new group or an upgrade.
+    // A node may reject the job because it has not yet heard of a new group.
     for _ in 0..client.reachable().len().max(1) {
         match client.ask(&words).map_err(|error| rejection(&error)) {
             Ok(_) => return Ok(true),

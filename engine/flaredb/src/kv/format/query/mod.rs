@@ -43,7 +43,7 @@ pub(in crate::kv) const COLLECTION: u8 = 28;
 pub(in crate::kv) const EXCERPT: u8 = 29;
 // The poll of a blocked client. It is never logged, so it has no command version.
 pub(in crate::kv) const POLL: u8 = 30;
-// 31 is reserved: releases before 0.1.3 send it, and ignore the reply.
+// 31 is retired, and must not be reused.
 // `READ_KEYS` with a limit on its reply. It is never logged.
 pub(in crate::kv) const READ_KEYS_WITHIN: u8 = 32;
 // Reads the user table. It is never logged.

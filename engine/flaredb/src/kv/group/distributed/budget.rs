@@ -11,15 +11,15 @@ use super::plan::{FETCH_VALUE, KEYS_MAX, Plan};
 use super::read::{Freshness, UNLIMITED, encode_read};
 use super::trial::STEP_BYTES;
 use crate::kv::format::Answer;
-use crate::kv::format::answer::{failure, is_error};
+use crate::kv::format::answer::failure;
 use crate::kv::partition::excerpt::ExcerptQuery;
-use crate::kv::partition::read::{ANSWER_BYTES_MAX, UNKNOWN_QUERY};
+use crate::kv::partition::read::ANSWER_BYTES_MAX;
 
 /// The bytes by which the replies of the groups may exceed the merged reply.
 const FRAMING_BYTES: usize = KEYS_MAX * STEP_BYTES;
 /// With more groups, values are measured before they are fetched.
 const UNMEASURED_GROUPS_MAX: usize = 8;
-/// One repetition for leaders of older versions, and one for uneven sizes.
+/// One repetition for uneven sizes, and one for values that have grown since.
 const REPETITIONS_MAX: u8 = 2;
 
 /// The next action after a round of reads.
@@ -51,15 +51,14 @@ impl ReadBudget {
         if replies.iter().map(size_of_reply).sum::<usize>() > ANSWER_BYTES_MAX + FRAMING_BYTES {
             return BudgetCheck::TooLong;
         }
-        let is_old = |reply: &Bytes| is_error(reply, UNKNOWN_QUERY);
-        let is_incomplete = |reply: &Bytes| is_old(reply) || reported_size(reply).is_some();
+        let is_incomplete = |reply: &Bytes| reported_size(reply).is_some();
         if self.repetitions == REPETITIONS_MAX || !replies.iter().any(is_incomplete) {
             return BudgetCheck::Proceed;
         }
         self.repetitions += 1;
         let share = ANSWER_BYTES_MAX / replies.len();
         for (limit, reply) in self.limits.iter_mut().zip(replies).filter(|it| *it.0 != UNLIMITED) {
-            *limit = if is_old(reply) { UNLIMITED } else { size_of_reply(reply) + share };
+            *limit = size_of_reply(reply) + share;
         }
         BudgetCheck::Repeat
     }

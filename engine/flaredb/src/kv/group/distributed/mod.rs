@@ -360,7 +360,7 @@ impl Kv {
 
     /// Returns whether the message was for the transactions.
     pub(super) fn receive_transaction_message(&mut self, from: GroupId, message: &[u8]) -> bool {
-        // A leader of an older version does not stamp it, and its replica drops it.
+        // Old logs have messages that their leader did not stamp. Those are dropped.
         message.starts_with(TAG)
             && self.has_transacted
             && self.transact_in_steps(|all, data| all.receive(data, from, message))

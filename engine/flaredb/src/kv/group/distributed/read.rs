@@ -41,7 +41,7 @@ const BUCKETS: usize = 1024;
 const HEADER_BYTES: usize = 9;
 /// The index is dropped after this many entries without a read.
 const IDLE_ENTRIES: u64 = 1 << 16;
-/// The limit of the query that has none, which is the only one that older versions know.
+/// The limit of the query that has none.
 pub(super) const UNLIMITED: usize = usize::MAX;
 
 /// Which writes a round of reads may miss.

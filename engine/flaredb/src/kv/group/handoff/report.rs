@@ -154,7 +154,7 @@ impl Inspect {
     }
 
     /// Encodes [`Inspect::SlotTable`], followed by the digest of `known`. A node with an equal
-    /// table replies with no assignments. An earlier version ignores the digest.
+    /// table replies with no assignments.
     pub(crate) fn slot_table_unless(known: &SlotTable) -> Bytes {
         [&Self::SlotTable.encode()[..], &known.digest()].concat().into()
     }

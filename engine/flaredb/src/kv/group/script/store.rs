@@ -33,8 +33,7 @@ use crate::slots::slot_of;
 /// The bytes that a watched key or a step takes in an entry besides its own.
 const ITEM_BYTES: usize = 16;
 
-/// The answers to the writes. The reply to the effects entry has them too, and nodes before 0.1.2
-/// forward it only up to 64 MiB.
+/// The answers to the writes. The reply to the effects entry has them too.
 const RETURNED_BYTES_MAX: usize = 56 << 20;
 
 /// The reply and the messages. With their framing, they must fit into the reply to a transaction.
