@@ -13,7 +13,7 @@ use crate::kv::entry::{
 use crate::kv::ordered;
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
-use crate::rdb::{Object, Value, parse_object};
+use crate::rdb::{Object, parse_object};
 use crate::resp::Limits;
 use crate::spec::{DANGEROUS, DENY_OOM, ImportRule, Keys, Meta, READ, WRITE, tip};
 
@@ -70,13 +70,13 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::LONG_VALUE);
     }
     match value {
-        Object::Basic(Value::String(value)) => {
+        Object::String(value) => {
             let (presence, answer) = (Presence::Any, SetAnswer::Status);
             let value = &value[..];
             steps
                 .push(Write::Set { key, value, life: Life::Forever, presence, answer }.encode(now));
         }
-        Object::Basic(Value::Hash(fields)) => {
+        Object::Hash(fields) => {
             if fields.iter().any(|field| field.deadline > Some(FIELD_DEADLINE_MAX)) {
                 return Err(CommandError::bad_expire(call.spec.name));
             }
@@ -97,7 +97,7 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
                 steps.push(hash_expire(now, key, name, at, when, FieldAnswer::Fate));
             }
         }
-        Object::Basic(Value::Other(kind)) => return Err(CommandError::other_type(kind)),
+        Object::Other(kind) => return Err(CommandError::other_type(kind)),
         collection => {
             add_collection(&mut steps, key, &collection, now, call.server().limits())?;
         }

@@ -46,7 +46,6 @@ pub(crate) use group::{
     batch, blocking, distributed, events, memory, resend, routing, script, users,
 };
 pub(crate) use partition::apply::LONG_STRING;
-pub use partition::export::Held;
 pub(crate) use partition::read::{ANSWER_BYTES_MAX, PAGE_BYTES, SCAN_COUNT_MAX, TOO_LONG};
 pub(crate) use partition::rename::large_copy;
 pub use partition::sessions::session_number;

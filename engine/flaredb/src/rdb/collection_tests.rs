@@ -7,9 +7,7 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
 use super::listpack::Listpack;
-use super::{
-    Object, StreamId, StreamMetadata, Value, opcode, parse_object, parse_payload, payload,
-};
+use super::{Object, StreamId, StreamMetadata, opcode, parse_object, payload};
 
 const TYPES: [u8; 16] = [1, 2, 3, 5, 10, 11, 12, 14, 15, 17, 18, 19, 20, 21, 26, 27];
 
@@ -96,7 +94,6 @@ fn every_encoding_is_read() {
     for (payload, expected) in samples {
         let object = parse_object(&payload).unwrap_or_else(|| panic!("type {}", payload[0]));
         assert_eq!(commands(&object).join("; "), expected, "type {}", payload[0]);
-        assert!(matches!(parse_payload(&payload), Some(Value::Other(_))));
     }
 }
 
@@ -134,8 +131,8 @@ fn both_back_lengths_of_an_item_of_16383_bytes_are_read() {
         let packed = string(&[&(body.len() as u32 + 4).to_le_bytes(), &body[..]].concat());
         let Some(Object::Set(members)) = parse_object(&unchecked(20, &[&packed])) else { panic!() };
         assert!(members.iter().eq([&long[..], b"v"]));
-        let hash = parse_payload(&unchecked(16, &[&packed]));
-        assert!(matches!(hash, Some(Value::Hash(fields)) if fields[0].value == b"v"));
+        let hash = parse_object(&unchecked(16, &[&packed]));
+        assert!(matches!(hash, Some(Object::Hash(fields)) if fields[0].value == b"v"));
     }
 }
 

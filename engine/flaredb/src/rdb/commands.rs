@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ConsumerGroup, Field, Object, Stream, Strings, Value};
+use super::{ConsumerGroup, Field, Object, Stream, Strings};
 
 /// A shorter element counts as this long, which bounds the time that a command takes to apply.
 const ELEMENT_BYTES: usize = 128;
@@ -29,8 +29,8 @@ impl Object {
         mut emit: impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
-            Self::Basic(Value::Hash(fields)) => add_fields(key, fields, bytes_max, &mut emit),
-            Self::Basic(_) => Ok(()),
+            Self::Hash(fields) => add_fields(key, fields, bytes_max, &mut emit),
+            Self::String(_) | Self::Other(_) => Ok(()),
             Self::List(elements) => add_elements("rpush", key, elements, &[], bytes_max, &mut emit),
             Self::Set(members) => add_elements("sadd", key, members, &[], bytes_max, &mut emit),
             Self::SortedSet(members, scores) => {

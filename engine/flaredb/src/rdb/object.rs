@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::ops::Range;
 
 use super::packed::Item;
-use super::{ConsumerGroup, Stream, Value};
+use super::{ConsumerGroup, Field, Stream};
 
 /// A key with a value of any supported type.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,8 +24,10 @@ pub struct ObjectEntry {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Object {
-    /// A string, a hash, or the name of an unsupported type.
-    Basic(Value),
+    /// A string.
+    String(Vec<u8>),
+    /// The fields of a hash.
+    Hash(Vec<Field>),
     /// The elements of a list.
     List(Strings),
     /// The members of a set.
@@ -34,14 +36,24 @@ pub enum Object {
     SortedSet(Strings, Vec<f64>),
     /// A stream.
     Stream(Stream),
+    /// The name of an unsupported type, whose contents were skipped.
+    Other(&'static str),
 }
 
 impl Object {
+    /// The name of [`Object::Other`] for all module types.
+    pub(crate) const MODULE: &str = "module value";
+
     /// Returns the length of the longest string, element, field name or field value, in bytes.
     #[must_use]
     pub fn longest(&self) -> usize {
         let strings = match self {
-            Self::Basic(value) => return value.longest(),
+            Self::String(value) => return value.len(),
+            Self::Hash(fields) => {
+                let longer = |field: &Field| field.name.len().max(field.value.len());
+                return fields.iter().map(longer).max().unwrap_or(0);
+            }
+            Self::Other(_) => return 0,
             Self::List(strings) | Self::Set(strings) | Self::SortedSet(strings, _) => strings,
             Self::Stream(stream) => {
                 let names = stream.groups().iter().flat_map(ConsumerGroup::names);
@@ -54,23 +66,16 @@ impl Object {
     /// Returns whether the value has no elements although its type requires one.
     pub(crate) fn is_empty(&self) -> bool {
         match self {
-            Self::Basic(Value::Hash(fields)) => fields.is_empty(),
+            Self::Hash(fields) => fields.is_empty(),
             Self::List(strings) | Self::Set(strings) | Self::SortedSet(strings, _) => {
                 strings.is_empty()
             }
-            Self::Basic(_) | Self::Stream(_) => false,
+            Self::String(_) | Self::Stream(_) | Self::Other(_) => false,
         }
     }
 
-    /// Drops the contents that a [`Value`] cannot hold.
-    pub(super) fn into_value(self) -> Value {
-        match self {
-            Self::Basic(value) => value,
-            Self::List(_) => Value::Other("list"),
-            Self::Set(_) => Value::Other("set"),
-            Self::SortedSet(..) => Value::Other("sorted set"),
-            Self::Stream(_) => Value::Other("stream"),
-        }
+    pub(crate) fn is_collection(&self) -> bool {
+        matches!(self, Self::List(_) | Self::Set(_) | Self::SortedSet(..) | Self::Stream(_))
     }
 }
 

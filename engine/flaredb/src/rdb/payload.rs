@@ -5,7 +5,7 @@ use std::io;
 use super::checksum::Checksum;
 use super::reader::Reader;
 use super::writer::{FieldTtl, Writer};
-use super::{Object, Value, checksum, opcode};
+use super::{Object, checksum, opcode};
 
 /// The checksum and the version.
 const END_BYTES: usize = 10;
@@ -112,12 +112,6 @@ impl PartialPayload {
         self.append(out, |writer| writer.put(&VERSION.to_le_bytes()));
         out.extend_from_slice(&self.0.finalize().to_le_bytes());
     }
-}
-
-/// Like [`parse_object`], but reports a list, set, sorted set or stream as [`Value::Other`].
-#[must_use]
-pub fn parse_payload(payload: &[u8]) -> Option<Value> {
-    parse_object(payload).map(Object::into_value)
 }
 
 /// Parses a DUMP payload. Returns `None` if it is corrupt or has an unsupported version.

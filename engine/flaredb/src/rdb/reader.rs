@@ -4,7 +4,7 @@ use std::io::Read;
 
 use super::hashes::{self, Templates};
 use super::input::Input;
-use super::{Entry, Extensions, Object, ObjectEntry, RdbError, Value, collections, opcode, skip};
+use super::{Extensions, Object, ObjectEntry, RdbError, collections, opcode, skip};
 use crate::resp::number::parse_u64;
 
 /// The first version whose files end with a checksum.
@@ -12,12 +12,9 @@ const CHECKSUM_VERSION: u32 = 5;
 
 /// A streaming RDB reader that holds one key in memory at a time.
 ///
-/// The iterator yields entries in file order and verifies the checksum at the end. It stops after
+/// [`Reader::objects`] yields entries in file order and verifies the checksum at the end. It stops after
 /// the first [`RdbError`]. Empty hashes, lists, sets and sorted sets, left behind by old Redis
 /// bugs, are skipped.
-///
-/// The iterator reports a list, set, sorted set or stream as [`Value::Other`], without its
-/// contents. Use [`Reader::objects`] to read those too.
 pub struct Reader<R> {
     input: Input<R>,
     version: u32,
@@ -63,7 +60,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Iterates over the remaining keys, with the contents of every supported type.
+    /// Iterates over the remaining keys.
     pub fn objects(&mut self) -> impl Iterator<Item = Result<ObjectEntry, RdbError>> {
         std::iter::from_fn(|| {
             if self.over {
@@ -144,23 +141,23 @@ impl<R: Read> Reader<R> {
     pub(super) fn object(&mut self, at: u64, code: u8) -> Result<Object, RdbError> {
         match collections::read(&mut self.input, code, self.is_valkey)? {
             Some(collection) => Ok(collection),
-            None => self.value(at, code).map(Object::Basic),
+            None => self.value(at, code),
         }
     }
 
-    fn value(&mut self, at: u64, code: u8) -> Result<Value, RdbError> {
+    fn value(&mut self, at: u64, code: u8) -> Result<Object, RdbError> {
         let (input, is_valkey) = (&mut self.input, self.is_valkey);
         if code == opcode::STRING {
-            return input.string().map(Value::String);
+            return input.string().map(Object::String);
         }
         if code == opcode::MODULE_VALUE {
-            return self.extensions.read_value(input).map(|()| Value::Other(Value::MODULE));
+            return self.extensions.read_value(input).map(|()| Object::Other(Object::MODULE));
         }
         if let Some(fields) = hashes::read(input, code, is_valkey, &self.templates)? {
-            return Ok(Value::Hash(fields));
+            return Ok(Object::Hash(fields));
         }
         if code == opcode::ARRAY && !is_valkey {
-            return skip::skip_array(input).map(|()| Value::Other("array"));
+            return skip::skip_array(input).map(|()| Object::Other("array"));
         }
         Err(RdbError::Unknown { at, code, version: self.version })
     }
@@ -208,19 +205,5 @@ impl<R: Read> Reader<R> {
             Some(b'*' | b'#') => Err(RdbError::Commands { at: self.input.position() }),
             _ => Ok(()),
         }
-    }
-}
-
-impl<R: Read> Iterator for Reader<R> {
-    type Item = Result<Entry, RdbError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let basic = |ObjectEntry { db, key, deadline, object }| Entry {
-            db,
-            key,
-            deadline,
-            value: object.into_value(),
-        };
-        Some(self.objects().next()?.map(basic))
     }
 }

@@ -6,14 +6,14 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::input::Input;
-use super::{Entry, Field, FieldTtl, RdbError, Reader, Value, Writer};
+use super::{Field, FieldTtl, Object, ObjectEntry, RdbError, Reader, Writer};
 
 fn field(name: &[u8], value: &[u8], deadline: Option<u64>) -> Field {
     Field { name: name.to_vec(), value: value.to_vec(), deadline }
 }
 
-fn read(file: &[u8]) -> Result<Vec<Entry>, RdbError> {
-    Reader::new(file)?.collect()
+fn read(file: &[u8]) -> Result<Vec<ObjectEntry>, RdbError> {
+    Reader::new(file)?.objects().collect()
 }
 
 /// A file of these records, without a checksum.
@@ -23,8 +23,8 @@ fn file(magic: &[u8], records: &[u8]) -> Vec<u8> {
 
 /// The fields of the hash that stands in a file of Redis under the key `k`.
 fn hash(code: u8, value: &[u8]) -> Vec<Field> {
-    match read(&file(b"REDIS0015", &[&[code, 1, b'k'], value].concat())).unwrap().remove(0).value {
-        Value::Hash(fields) => fields,
+    match read(&file(b"REDIS0015", &[&[code, 1, b'k'], value].concat())).unwrap().remove(0).object {
+        Object::Hash(fields) => fields,
         other => panic!("{other:?}"),
     }
 }
@@ -38,12 +38,12 @@ fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![9 => vec(any::<u8>(), 0..20), 1 => vec(any::<u8>(), 0..most)]
 }
 
-fn value() -> impl Strategy<Value = Value> {
+fn value() -> impl Strategy<Value = Object> {
     let named = |(name, (value, deadline))| Field { name, value, deadline };
     let deadline = prop_oneof![9 => Just(None), 1 => (0..1_u64 << 46).prop_map(Some)];
     let hash = btree_map(bytes(300), (bytes(20_000), deadline), 1..20)
-        .prop_map(move |pairs| Value::Hash(pairs.into_iter().map(named).collect()));
-    prop_oneof![bytes(200_000).prop_map(Value::String), hash]
+        .prop_map(move |pairs| Object::Hash(pairs.into_iter().map(named).collect()));
+    prop_oneof![bytes(200_000).prop_map(Object::String), hash]
 }
 
 proptest! {
@@ -58,15 +58,15 @@ proptest! {
         let mut entries = Vec::new();
         for (key, value, deadline) in keys {
             match &value {
-                Value::String(value) => writer.string(&key, value, deadline).unwrap(),
-                Value::Hash(fields) => {
+                Object::String(value) => writer.string(&key, value, deadline).unwrap(),
+                Object::Hash(fields) => {
                     let fields = fields.iter().map(|f| (&f.name[..], &f.value[..], f.deadline));
                     let fields: Vec<_> = fields.collect();
                     writer.fading_hash(&key, &fields, deadline).unwrap();
                 }
-                Value::Other(_) => unreachable!(),
+                _ => unreachable!(),
             }
-            entries.push(Entry { db: 0, key, deadline, value });
+            entries.push(ObjectEntry { db: 0, key, deadline, object: value });
         }
         prop_assert_eq!(read(&writer.finish().unwrap()).unwrap(), entries);
     }
@@ -93,7 +93,7 @@ proptest! {
             *place.get_mut(&mut file[9..]) = byte;
         }
         let intact = file.iter().zip(SAVED[which]).take_while(|(new, old)| new == old).count();
-        let keys = |file| Vec::from_iter(Reader::new(file).unwrap().map_while(Result::ok));
+        let keys = |file| Vec::from_iter(Reader::new(file).unwrap().objects().map_while(Result::ok));
         prop_assert!(keys(&file[..]).starts_with(&keys(&file[..intact])));
         // A checksum of zero is not verified.
         let may_lack_checksum = file.windows(9).any(|bytes| bytes == [255, 0, 0, 0, 0, 0, 0, 0, 0]);
@@ -131,7 +131,7 @@ fn hashes_of_old_and_coming_versions_are_read() {
     let hashes = [names, &b"\x1e\x01a"[..], &string(&packed), b"\x20\x01b\x05\x03Ada\xc0\x24"];
     let entries = read(&file(b"REDIS0015", &hashes.concat())).unwrap();
     assert_eq!(entries.len(), 2);
-    assert!(entries.iter().all(|entry| entry.value == Value::Hash(ada(None).into())));
+    assert!(entries.iter().all(|entry| entry.object == Object::Hash(ada(None).into())));
 }
 
 fn listpack(items: &[u8], count: u16) -> Vec<u8> {
@@ -216,7 +216,7 @@ fn errors_say_where_and_lengths_are_not_believed() {
 fn versions_before_five_end_without_a_checksum() {
     for version in 1..=4 {
         let whole = [format!("REDIS000{version}").as_bytes(), b"\xfe\0\0\x01a\x011\xff"].concat();
-        assert_eq!(read(&whole).unwrap()[0].value, Value::String(b"1".to_vec()));
+        assert_eq!(read(&whole).unwrap()[0].object, Object::String(b"1".to_vec()));
         assert!(matches!(read(&whole[..whole.len() - 1]), Err(RdbError::CutShort { .. })));
     }
     assert!(matches!(read(b"REDIS0005\xff"), Err(RdbError::CutShort { .. })));
@@ -234,7 +234,7 @@ fn functions_and_modules_are_named() {
     ];
     let file = file(b"REDIS0010", &records.concat());
     let mut reader = Reader::new(&file[..]).unwrap();
-    assert!(reader.next().is_none());
+    assert!(reader.objects().next().is_none());
     assert_eq!(Vec::from_iter(reader.extensions().libraries()), ["bare", "current", "early"]);
     assert_eq!(Vec::from_iter(reader.extensions().data_types()), ["ReJSON-RL"]);
 }

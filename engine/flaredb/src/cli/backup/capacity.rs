@@ -17,7 +17,7 @@ use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::Cluster;
 use crate::kv::types::footprint;
 use crate::placement::split::{SlotBytes, SlotBytesPage, bytes_in};
-use crate::rdb::{Object, ObjectEntry, Reader, Value};
+use crate::rdb::{Object, ObjectEntry, Reader};
 use crate::slots::{SlotMap, SlotSet, SlotTable, slot_of};
 
 /// The most keys whose sizes are read together.
@@ -179,7 +179,7 @@ impl Replacement {
         let (bytes, unreported) = (footprint::of_key(&entry), footprint::unreported(&entry));
         // A string is one write. Of a large key, the last chunk may exceed the limit.
         let overlap = match entry.object {
-            Object::Basic(Value::String(_)) => 0,
+            Object::String(_) => 0,
             _ => bytes.saturating_sub(BATCH_BYTES as u64),
         };
         let temporary_name = (overlap > 0).then(|| chunk::temporary_name(&entry.key));

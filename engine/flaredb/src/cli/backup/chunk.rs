@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crate::kv::hash;
-use crate::rdb::{Object, ObjectEntry, Value};
+use crate::rdb::{Object, ObjectEntry};
 use crate::resp::reply::put_command;
 use crate::slots::{crc16, slot_of};
 
@@ -43,7 +43,7 @@ pub(super) fn may_have_expired(entry: &ObjectEntry) -> bool {
     let latest = (UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_SKEW_MAX).as_millis();
     let is_due = |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) <= latest);
     is_due(entry.deadline)
-        || matches!(&entry.object, Object::Basic(Value::Hash(fields))
+        || matches!(&entry.object, Object::Hash(fields)
             if fields.iter().all(|field| is_due(field.deadline)))
 }
 
@@ -55,7 +55,7 @@ pub(super) fn for_each_command<E>(
     bytes_max: usize,
     mut add: impl FnMut(&[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
-    if let Object::Basic(Value::String(value)) = &entry.object {
+    if let Object::String(value) = &entry.object {
         let mut parts = value.chunks(STRING_PART_BYTES);
         add(&[b"SET", key, parts.next().unwrap_or_default()])?;
         parts.try_for_each(|part| add(&[b"APPEND", key, part]))?;

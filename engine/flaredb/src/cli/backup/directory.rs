@@ -61,13 +61,15 @@ impl Directory {
     /// A file that cannot be read may have keys.
     fn has_keys(&self, time: u64) -> bool {
         let reader = File::open(self.file(time)).ok().and_then(|file| Reader::new(file).ok());
-        reader.is_none_or(|mut reader| reader.next().is_some())
+        reader.is_none_or(|mut reader| reader.objects().next().is_some())
     }
 
     /// The users follow the keys. A file that cannot be read may have some.
     fn has_users(&self, time: u64) -> bool {
         let reader = File::open(self.file(time)).ok().and_then(|file| Reader::new(file).ok());
-        reader.is_none_or(|mut reader| reader.any(|key| key.is_err()) || !reader.users().is_empty())
+        reader.is_none_or(|mut reader| {
+            reader.objects().any(|key| key.is_err()) || !reader.users().is_empty()
+        })
     }
 }
 

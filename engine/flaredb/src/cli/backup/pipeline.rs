@@ -269,7 +269,7 @@ impl Pipeline {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rdb::{Field, Value};
+    use crate::rdb::Field;
 
     #[test]
     fn a_long_hash_is_set_in_several_commands_and_each_field_once() {
@@ -279,7 +279,7 @@ mod tests {
             deadline: None,
         };
         let fields: Vec<_> = (0..10).map(|n| field(n, 20_000)).collect();
-        let hash = |fields| Object::Basic(Value::Hash(fields));
+        let hash = Object::Hash;
         let unit = KeyCommands::hash(b"key", &hash(fields.clone()), Some(9), true);
         let (mut rest, mut words) = (&unit.commands[..], Vec::new());
         while let Some((Reply::Array(command), length)) = Reply::parse(rest).unwrap() {

@@ -13,7 +13,7 @@ use super::pipeline::{BATCH_BYTES, KeyCommands, Pipeline, Stop};
 use super::replies::may_write_in_place;
 use super::validate::Filter;
 use super::{BackupError, Progress, RestoreStats};
-use crate::rdb::{Object, ObjectEntry, Reader, Value};
+use crate::rdb::{Object, ObjectEntry, Reader};
 
 /// A longer key is not repeated in each command of a large hash.
 const REPEATED_KEY_BYTES_MAX: usize = 1024;
@@ -55,12 +55,8 @@ impl Loader {
             let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
             let (key, deadline) = (&entry.key, deadline.as_deref());
             let unit = match &entry.object {
-                Object::Basic(Value::String(value)) => {
-                    Some(KeyCommands::string(key, value, deadline))
-                }
-                hash @ Object::Basic(Value::Hash(_))
-                    if !self.replace && key.len() <= REPEATED_KEY_BYTES_MAX =>
-                {
+                Object::String(value) => Some(KeyCommands::string(key, value, deadline)),
+                hash @ Object::Hash(_) if !self.replace && key.len() <= REPEATED_KEY_BYTES_MAX => {
                     Some(KeyCommands::hash(key, hash, entry.deadline, false))
                 }
                 _ => Chunk::whole(&entry, chunk::BYTES_MAX)
@@ -162,12 +158,10 @@ impl Loader {
             }
             if may_write_in_place(why) {
                 let ObjectEntry { key, object, deadline, .. } = entry;
-                if matches!(object, Object::Basic(Value::Hash(_))) {
+                if matches!(object, Object::Hash(_)) {
                     result =
                         self.write_one(KeyCommands::hash(key, object, *deadline, self.replace));
-                } else if !matches!(object, Object::Basic(_))
-                    && Chunk::whole(entry, bytes_max).is_none()
-                {
+                } else if object.is_collection() && Chunk::whole(entry, bytes_max).is_none() {
                     result = self.build(entry, key, bytes_max);
                 }
             }

@@ -13,7 +13,7 @@ use crate::config::COMPUTED_BYTES_MAX;
 use crate::database::Database;
 use crate::kv::types::footprint;
 use crate::placement::split::SlotBytes;
-use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
+use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream};
 use crate::slots::slot_of;
 
 /// The most bytes of a key that a report shows.
@@ -112,7 +112,7 @@ impl Filter {
         }
         let expired =
             |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < self.now_ms);
-        if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
+        if let Object::Hash(fields) = &mut entry.object {
             fields.retain(|field| !expired(field.deadline));
             for field in fields.iter_mut().filter(|_| self.is_restore) {
                 field.deadline = field.deadline.map(|at| at.min(FIELD_DEADLINE_MAX));
@@ -122,7 +122,7 @@ impl Filter {
             _ if expired(entry.deadline) => Some(Skip::Expired),
             object if object.is_empty() => Some(Skip::Expired),
             _ if target.is_none() => Some(Skip::Database(entry.db)),
-            Object::Basic(Value::Other(kind)) => Some(Skip::Type(kind)),
+            Object::Other(kind) => Some(Skip::Type(kind)),
             Object::Stream(stream) if has_oversized_entry(stream) => Some(Skip::StreamEntry),
             _ if self.is_long_name(&entry.key) => Some(Skip::LongName),
             object => (!self.fits(&entry.key, object)).then_some(Skip::TooLarge),
@@ -150,8 +150,8 @@ impl Filter {
             |value: &[u8]| value.len() <= max || self.restores_stored_keys() && is_computed(value);
         self.name_bytes(key) <= max
             && match object {
-                Object::Basic(Value::String(value)) => fits(value),
-                Object::Basic(Value::Hash(fields)) => {
+                Object::String(value) => fits(value),
+                Object::Hash(fields) => {
                     fields.iter().all(|field| field.name.len() <= max && fits(&field.value))
                 }
                 _ => object.longest() <= max,
@@ -281,7 +281,7 @@ impl Contents {
     fn describe_keys(&self, wanted: impl Fn(Skip) -> bool) -> Vec<String> {
         let line = |(skip, (count, first)): (&Skip, &(u64, String))| match skip {
             Skip::Expired => format!("{count} expired keys"),
-            Skip::Type(Value::MODULE) => {
+            Skip::Type(Object::MODULE) => {
                 let types = list(self.extensions.value_types());
                 format!("{count} keys of unsupported module types {types} (first: `{first}`)")
             }
@@ -323,7 +323,7 @@ mod tests {
     fn a_long_name_is_blamed_on_value_bytes_max_only_if_raising_it_helps() {
         let loss = |name_bytes, value_bytes_max| {
             let filter = Filter::new(None, value_bytes_max).with_databases(Some(16));
-            let (key, object) = (vec![b'k'; name_bytes], Object::Basic(Value::String(vec![1])));
+            let (key, object) = (vec![b'k'; name_bytes], Object::String(vec![1]));
             filter.apply(&mut ObjectEntry { db: 1, key, deadline: None, object })?.loss(&filter)
         };
         assert_eq!(loss(3 << 20, 16 << 20), None);

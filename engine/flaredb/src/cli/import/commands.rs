@@ -1,7 +1,7 @@
 //! Encodes and decodes the commands of a transaction. Pure.
 
 use crate::database::Database;
-use crate::rdb::{Object, ObjectEntry, Value};
+use crate::rdb::{Object, ObjectEntry};
 use crate::resp::reply::put_command;
 use crate::resp::{ReadError, Reader, Token};
 
@@ -66,7 +66,7 @@ pub(super) fn create<E>(
     mut emit: impl FnMut(&[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
     let (key, deadline) = (&entry.key[..], entry.deadline.map(|at| at.to_string()));
-    if let Object::Basic(Value::String(value)) = &entry.object {
+    if let Object::String(value) = &entry.object {
         return match deadline {
             Some(at) => emit(&[b"set", key, value, b"pxat", at.as_bytes()]),
             None => emit(&[b"set", key, value]),

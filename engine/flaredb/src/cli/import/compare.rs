@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use super::checkpoint::KEY;
 use super::commands::quote;
 use crate::kv::types::hyperloglog;
-use crate::rdb::{Object, ObjectEntry, StreamMetadata, Value};
+use crate::rdb::{Object, ObjectEntry, StreamMetadata};
 
 /// The most keys that a report names.
 const KEYS_SHOWN: usize = 20;
@@ -83,12 +83,12 @@ impl Comparison {
         let (hasher, mut expiry) = (&self.hasher, self.hasher.hash_one(entry.deadline));
         let (kind, value) = match &entry.object {
             // The cached cardinality of a HyperLogLog changes when Redis reads it.
-            Object::Basic(Value::String(value)) => match hyperloglog::registers_of(value) {
+            Object::String(value) => match hyperloglog::registers_of(value) {
                 Some(registers) => ("hyperloglog", hasher.hash_one(registers)),
                 None => ("string", hasher.hash_one(value)),
             },
-            Object::Basic(Value::Other(kind)) => (*kind, 0),
-            Object::Basic(Value::Hash(fields)) => {
+            Object::Other(kind) => (*kind, 0),
+            Object::Hash(fields) => {
                 expiry ^= self.sum(fields.iter().map(|field| (&field.name, field.deadline)));
                 ("hash", self.sum(fields.iter().map(|field| (&field.name, &field.value))))
             }

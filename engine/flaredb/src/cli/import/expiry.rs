@@ -4,7 +4,7 @@
 //! times are stored about 1,115 years late, and the source's own deletions remove expired data.
 //! The shift keeps their order, and a postponed time can be told from a restored one.
 
-use crate::rdb::{Object, ObjectEntry, Value};
+use crate::rdb::{Object, ObjectEntry};
 
 /// Half of the highest expiry time of a hash field, in milliseconds.
 const SHIFT: u64 = 1 << 45;
@@ -22,7 +22,7 @@ pub(super) fn original(stored: u64) -> Option<u64> {
 /// Removes the parts of a postponed key that have expired by `now_ms`, if that is given.
 pub(super) fn unexpired(mut entry: ObjectEntry, now_ms: Option<u64>) -> Option<ObjectEntry> {
     let is_live = |at: Option<u64>| at.and_then(original).is_none_or(|at| Some(at) > now_ms);
-    if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
+    if let Object::Hash(fields) = &mut entry.object {
         fields.retain(|field| is_live(field.deadline));
     }
     (is_live(entry.deadline) && !entry.object.is_empty()).then_some(entry)
@@ -30,7 +30,7 @@ pub(super) fn unexpired(mut entry: ObjectEntry, now_ms: Option<u64>) -> Option<O
 
 pub(super) fn postpone_entry(entry: &mut ObjectEntry) {
     entry.deadline = entry.deadline.map(postpone);
-    if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
+    if let Object::Hash(fields) = &mut entry.object {
         fields.iter_mut().for_each(|field| field.deadline = field.deadline.map(postpone));
     }
 }

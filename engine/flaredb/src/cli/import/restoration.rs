@@ -11,7 +11,7 @@ use super::commit::{Committer, Store};
 use super::error::{ImportError, Result};
 use super::expiry::{original, postpone};
 use super::writer::Writer;
-use crate::rdb::{Object, ObjectEntry, Value};
+use crate::rdb::{Object, ObjectEntry};
 use crate::resp::number::parse_u64;
 use crate::resp::reply::Reply;
 
@@ -24,7 +24,7 @@ pub(super) struct Expiry {
 
 impl Expiry {
     pub(super) fn all_of(ObjectEntry { key, deadline, object, .. }: ObjectEntry) -> Vec<Self> {
-        let fields = if let Object::Basic(Value::Hash(all)) = object { all } else { Vec::new() };
+        let fields = if let Object::Hash(all) = object { all } else { Vec::new() };
         let times = fields.into_iter().map(|it| (Some(it.name), it.deadline));
         let expiry =
             |(field, at): (_, Option<_>)| Some(Self { stored: at?, key: key.clone(), field });

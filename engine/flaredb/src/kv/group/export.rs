@@ -2,7 +2,6 @@
 
 use super::Kv;
 use crate::kv::partition::Descriptor;
-use crate::kv::partition::export::Held;
 use crate::kv::partition::types::Contents;
 use crate::slots::{SlotSet, slot_of};
 
@@ -31,16 +30,4 @@ impl Kv {
             partition.contents(move |record| slots.contains(slot_of(record.key())))
         })
     }
-
-    /// Like [`Kv::export`], but **leaves out lists, sets, sorted sets and streams**.
-    pub fn contents(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Held<'_>)> {
-        self.export().filter_map(basic)
-    }
-}
-
-fn basic<'a>(
-    (key, deadline, contents): (&'a [u8], Option<u64>, Contents<'a>),
-) -> Option<(&'a [u8], Option<u64>, Held<'a>)> {
-    let Contents::Basic(held) = contents else { return None };
-    Some((key, deadline, held))
 }

@@ -1,42 +1,11 @@
 //! Exports keys and values, for backups and DUMP.
 
-use std::io::{self, Write};
-
 use super::Partition;
 use super::read::ANSWER_BYTES_MAX;
 use super::types::Contents;
 use crate::kv::format::record::Record;
 use crate::kv::storage::fields::field;
-use crate::rdb::{Writer, payload};
-
-/// A string or a hash, borrowed from the state machine for export. [`Contents`] covers all types.
-pub enum Held<'a> {
-    /// A string.
-    String(&'a [u8]),
-    /// A hash: the field count and an iterator over names and values.
-    Hash(u64, Box<dyn Iterator<Item = (&'a [u8], &'a [u8])> + 'a>),
-    /// A hash that has or had field TTLs: names, values and expiry times in Unix milliseconds.
-    Fading(Vec<(&'a [u8], &'a [u8], Option<u64>)>),
-}
-
-impl Held<'_> {
-    /// Writes the value to an RDB file under `key`.
-    ///
-    /// # Errors
-    /// Returns any I/O error from the underlying writer.
-    pub fn write<W: Write>(
-        self,
-        writer: &mut Writer<W>,
-        key: &[u8],
-        deadline: Option<u64>,
-    ) -> io::Result<()> {
-        match self {
-            Self::String(value) => writer.string(key, value, deadline),
-            Self::Hash(fields, pairs) => writer.hash(key, fields, pairs, deadline),
-            Self::Fading(fields) => writer.fading_hash(key, &fields, deadline),
-        }
-    }
-}
+use crate::rdb::payload;
 
 impl Partition {
     pub(in crate::kv) fn contents(
@@ -55,23 +24,20 @@ impl Partition {
     }
 
     fn value_of<'a>(&'a self, record: &'a Record, now: u64) -> Contents<'a> {
-        match self.collection(record) {
-            Some(collection) => collection.contents(),
-            None => Contents::Basic(self.held(record, now)),
+        if let Some(collection) = self.collection(record) {
+            return collection.contents();
         }
-    }
-
-    /// The string or hash that a key holds at this time.
-    fn held<'a>(&'a self, record: &'a Record, now: u64) -> Held<'a> {
         let Some(head) = record.head() else {
-            return Held::String(record.value());
+            return Contents::String(record.value());
         };
         let fields = self.listed_fields(record);
         if head.has_ttl {
             let live = fields.filter(|f| f.lives_at(now));
-            return Held::Fading(live.map(|f| (field(f), f.value(), self.date(f))).collect());
+            return Contents::FadingHash(
+                live.map(|f| (field(f), f.value(), self.date(f))).collect(),
+            );
         }
-        Held::Hash(head.fields, Box::new(fields.map(|f| (field(f), f.value()))))
+        Contents::Hash(head.fields, Box::new(fields.map(|f| (field(f), f.value()))))
     }
 
     /// Serializes a key's value in Redis's format. Returns `None` if it is too long.

@@ -183,17 +183,35 @@ pub(crate) fn put_get(out: &mut Vec<u8>, stamp: u64, key: &[u8]) {
     out.extend_from_slice(key);
 }
 
-/// Encodes a [`Query::Many`].
+/// Returns the timestamp of a query for strings or hashes, or `None` if it is malformed.
+#[must_use]
+pub fn stamp_of(query: &[u8]) -> Option<u64> {
+    Query::decode(query).map(|(stamp, _)| stamp)
+}
+
+/// Encodes the query for the value of a string.
+#[must_use]
+pub fn get(stamp: u64, key: &[u8]) -> Bytes {
+    Query::Get(key).encode(stamp)
+}
+
+/// Encodes the query for the number of fields of a hash.
+#[must_use]
+pub fn hash_size(stamp: u64, key: &[u8]) -> Bytes {
+    Query::HashSize(key).encode(stamp)
+}
+
+/// Encodes the query for the values of several strings.
 pub fn many<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(MANY, stamp, &[], keys)
 }
 
-/// Encodes a [`Query::Count`].
+/// Encodes the query for the number of `keys` that exist.
 pub fn count<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(COUNT, stamp, &[], keys)
 }
 
-/// Encodes a [`Query::Versions`].
+/// Encodes the query for the versions of keys that are watched.
 pub fn versions<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(VERSIONS, stamp, &[], keys)
 }
@@ -208,7 +226,7 @@ pub(crate) fn is_watch(query: &[u8]) -> bool {
     query.get(1) == Some(&WATCH)
 }
 
-/// Encodes a [`Query::HashMany`].
+/// Encodes the query for the values of several fields of a hash.
 pub fn hash_many<'k>(
     stamp: u64,
     key: &'k [u8],

@@ -150,7 +150,7 @@ fn released_slots_are_refused_hidden_from_counts_and_swept() {
     }
     assert!(!cluster.group(1).is_settled());
     assert!(routing::moved(&cluster.apply(1, &Write::Clear.encode(2))).is_some());
-    let kept = cluster.group(1).contents().count();
+    let kept = cluster.group(1).export().count();
     let size = read(cluster.group(1), &Query::Size.encode(2));
     assert_eq!(Answer::decode(&size), Some(Answer::Integer(kept as i64)));
     assert_eq!(cluster.group(1).export_in(&SlotRange::ALL.into()).count(), 500);
@@ -306,7 +306,7 @@ fn an_incomplete_copy_is_refused() {
     cluster.0[1].iter_mut().for_each(|kv| kv.partitions[0].clear());
     cluster.settle();
     assert!(cluster.group(1).ownership().failure.unwrap().contains("verification"));
-    assert_eq!(cluster.group(1).contents().count(), 500);
+    assert_eq!(cluster.group(1).export().count(), 500);
 }
 
 #[test]

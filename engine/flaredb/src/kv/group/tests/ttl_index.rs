@@ -22,7 +22,7 @@ fn a_hash_is_gone_with_its_last_field_however_many_it_had() {
     one(&mut kv, set(b"other", b"v", Life::Forever, 1011));
     assert!(kv.partitions[0].fields.table.len() > 20_000, "they are buried by and by");
     assert_eq!(ask(&mut kv, &Query::Kind(b"h"), 1011), b"+none");
-    assert_eq!(kv.contents().count(), 1);
+    assert_eq!(kv.export().count(), 1);
     let (presence, answer) = (Presence::Absent, SetAnswer::Flag);
     let life = Life::Forever;
     let set = Write::Set { key: b"h", value: b"v", life, presence, answer }.encode(1011);

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::io::{self, Write};
 
 use super::stream::StreamFields;
-use crate::kv::partition::export::Held;
 use crate::rdb::{ConsumerGroup, StreamId, StreamMetadata, Writer};
 
 /// An upper bound of the bytes that RDB needs for a string, besides its contents.
@@ -19,23 +18,20 @@ type StreamEntries<'a> = Box<dyn Iterator<Item = (StreamId, StreamFields<'a>)> +
 /// A value borrowed from the state machine. A collection has its length and an iterator.
 #[non_exhaustive]
 pub enum Contents<'a> {
-    /// A string or a hash.
-    Basic(Held<'a>),
+    /// A string.
+    String(&'a [u8]),
+    /// The names and values of a hash.
+    Hash(u64, Box<dyn Iterator<Item = (&'a [u8], &'a [u8])> + 'a>),
+    /// A hash that has or had field TTLs: names, values and expiry times in Unix milliseconds.
+    FadingHash(Vec<(&'a [u8], &'a [u8], Option<u64>)>),
     /// The elements of a list.
     List(u64, Box<dyn Iterator<Item = &'a [u8]> + 'a>),
     /// The members of a set. Small sets store integers in binary, so those cannot be borrowed.
     Set(u64, Box<dyn Iterator<Item = Cow<'a, [u8]>> + 'a>),
     /// The members and scores of a sorted set, in ascending order.
     SortedSet(u64, Box<dyn Iterator<Item = (Cow<'a, [u8]>, f64)> + 'a>),
-    /// The entries of a stream without consumer groups, in ID order.
-    Stream(u64, StreamEntries<'a>, StreamMetadata),
     /// The entries of a stream in ID order, and its consumer groups.
-    StreamWithGroups(
-        u64,
-        StreamEntries<'a>,
-        StreamMetadata,
-        Box<dyn Iterator<Item = ConsumerGroup> + 'a>,
-    ),
+    Stream(u64, StreamEntries<'a>, StreamMetadata, Box<dyn Iterator<Item = ConsumerGroup> + 'a>),
 }
 
 impl Contents<'_> {
@@ -50,14 +46,13 @@ impl Contents<'_> {
         deadline: Option<u64>,
     ) -> io::Result<()> {
         match self {
-            Self::Basic(held) => held.write(writer, key, deadline),
+            Self::String(value) => writer.string(key, value, deadline),
+            Self::Hash(len, pairs) => writer.hash(key, len, pairs, deadline),
+            Self::FadingHash(fields) => writer.fading_hash(key, &fields, deadline),
             Self::List(len, elements) => writer.list(key, len, elements, deadline),
             Self::Set(len, members) => writer.set(key, len, members, deadline),
             Self::SortedSet(len, members) => writer.sorted_set(key, len, members, deadline),
-            Self::Stream(len, entries, metadata) => {
-                writer.stream(key, len, entries, metadata, deadline)
-            }
-            Self::StreamWithGroups(len, entries, metadata, groups) => {
+            Self::Stream(len, entries, metadata, groups) => {
                 let groups = Vec::from_iter(groups);
                 writer.stream_with_groups(key, len, entries, (metadata, &groups), deadline)
             }
@@ -81,12 +76,11 @@ impl Contents<'_> {
             total <= bytes_max
         };
         match self {
-            Self::Basic(_) => true,
+            Self::String(_) | Self::Hash(..) | Self::FadingHash(_) => true,
             Self::List(_, mut all) => all.all(|element| fits(size(element))),
             Self::Set(_, mut all) => all.all(|member| fits(size(&member))),
             Self::SortedSet(_, mut all) => all.all(|(member, _)| fits(size(&member))),
-            Self::Stream(_, all, _) => all.map(entry_size).all(fits),
-            Self::StreamWithGroups(_, all, _, groups) => {
+            Self::Stream(_, all, _, groups) => {
                 all.map(entry_size).chain(groups.map(group_size)).all(fits)
             }
         }

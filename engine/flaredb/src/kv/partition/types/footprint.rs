@@ -11,7 +11,7 @@ use crate::kv::format::record::{Head, PREFIX_BYTES, Record};
 use crate::kv::partition::SLOT_BYTES;
 use crate::kv::partition::field_order::{FIELDS_MAX, Fingerprint};
 use crate::kv::storage::fields::{DEADLINE_BYTES, NUMBER_BYTES};
-use crate::rdb::{Field, Object, ObjectEntry, Stream, StreamId, Strings, Value};
+use crate::rdb::{Field, Object, ObjectEntry, Stream, StreamId, Strings};
 use crate::resp::number::parse_i64;
 
 /// The record of a page other than page 0, without the page.
@@ -21,9 +21,9 @@ const PAGE_RECORD_BYTES: usize = record(NUMBER_BYTES + size_of::<u64>(), false, 
 pub(crate) fn of_key(ObjectEntry { key, deadline, object, .. }: &ObjectEntry) -> u64 {
     let collection = |pages: usize| (true, Head::BYTES + PREFIX_BYTES + pages);
     let (has_head, value) = match object {
-        Object::Basic(Value::String(value)) => (false, value.len()),
-        Object::Basic(Value::Hash(fields)) => (true, Head::BYTES + hash(fields)),
-        Object::Basic(Value::Other(_)) => return 0,
+        Object::String(value) => (false, value.len()),
+        Object::Hash(fields) => (true, Head::BYTES + hash(fields)),
+        Object::Other(_) => return 0,
         // The root of a list is page 0, which has no record of its own.
         Object::List(all) => {
             collection(tree(all.iter().map(<[u8]>::len)).saturating_sub(PAGE_RECORD_BYTES))
@@ -37,7 +37,7 @@ pub(crate) fn of_key(ObjectEntry { key, deadline, object, .. }: &ObjectEntry) ->
 
 /// Returns the part of [`of_key`] that `MEMORY USAGE` leaves out: the index of the fields' TTLs.
 pub(crate) fn unreported(entry: &ObjectEntry) -> u64 {
-    let Object::Basic(Value::Hash(fields)) = &entry.object else { return 0 };
+    let Object::Hash(fields) = &entry.object else { return 0 };
     (fields.iter().filter(|field| field.deadline.is_some()).count() * DEADLINE_BYTES) as u64
 }
 

@@ -33,7 +33,7 @@ fn the_entries_of_a_job_do_not_depend_on_earlier_moves() {
     let [one, many] = [1, 300].map(|partitions| {
         let mut cluster = Cluster::fragmented(3500, partitions);
         let rounds = cluster.run_job(2, 1, SlotRange::ALL);
-        assert_eq!(cluster.group(1).contents().count(), 3500);
+        assert_eq!(cluster.group(1).export().count(), 3500);
         assert!(cluster.group(2).partitions.is_empty());
         rounds
     });

@@ -219,5 +219,5 @@ fn the_window_is_wide_only_while_the_leader_has_no_other_work() {
     });
     assert_eq!(windows, [6, 12, 24, 48, 96, 96, 6]);
     cluster.settle();
-    assert_eq!(cluster.group(2).contents().count(), 1200);
+    assert_eq!(cluster.group(2).export().count(), 1200);
 }

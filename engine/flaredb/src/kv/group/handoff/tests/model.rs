@@ -8,7 +8,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 use super::*;
 use crate::kv::format::entry::{ExpireIf, delete, hash_remove, hash_set_for};
 use crate::kv::format::query::{HashPart, LifeUnit};
-use crate::kv::partition::export::Held;
+use crate::kv::partition::types::Contents;
 use crate::slots::SlotSet;
 
 const TAGS: u64 = 6;
@@ -156,16 +156,19 @@ fn contents(kv: &mut Kv, now: u64) -> BTreeMap<Vec<u8>, (Option<u64>, Vec<Field>
     apply(kv, &Write::AdvanceClock.encode(now));
     let fields = |held| {
         let mut fields: Vec<Field> = match held {
-            Held::String(value) => vec![(Vec::new(), value.to_vec(), None)],
-            Held::Hash(_, pairs) => pairs.map(|(f, v)| (f.to_vec(), v.to_vec(), None)).collect(),
-            Held::Fading(all) => {
+            Contents::String(value) => vec![(Vec::new(), value.to_vec(), None)],
+            Contents::Hash(_, pairs) => {
+                pairs.map(|(f, v)| (f.to_vec(), v.to_vec(), None)).collect()
+            }
+            Contents::FadingHash(all) => {
                 all.iter().map(|(f, v, at)| (f.to_vec(), v.to_vec(), *at)).collect()
             }
+            _ => panic!("the model writes only strings and hashes"),
         };
         fields.sort_unstable();
         fields
     };
-    kv.contents().map(|(key, at, held)| (key.to_vec(), (at, fields(held)))).collect()
+    kv.export().map(|(key, at, held)| (key.to_vec(), (at, fields(held)))).collect()
 }
 
 proptest! {

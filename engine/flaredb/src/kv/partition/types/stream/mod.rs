@@ -180,10 +180,10 @@ pub(super) fn contents(stream: Collection<'_>, rank: u64) -> Contents<'_> {
     let entries = store::range(stream, rank..len).map(|entry| (entry.id(), entry.fields()));
     let (entries, metadata) = (Box::new(entries), store::metadata(stream));
     if groups::count(stream) == 0 {
-        return Contents::Stream(len, entries, metadata);
+        return Contents::Stream(len, entries, metadata, Box::new(std::iter::empty()));
     }
     let groups = groups::all(stream).map(move |(name, group)| export(stream, name, group));
-    Contents::StreamWithGroups(len, entries, metadata, Box::new(groups))
+    Contents::Stream(len, entries, metadata, Box::new(groups))
 }
 
 fn export(stream: Collection<'_>, name: Vec<u8>, group: Group) -> ConsumerGroup {
