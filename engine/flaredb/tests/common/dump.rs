@@ -1,6 +1,6 @@
 //! Checks an RDB file that a server has saved after the commands of `rdb/commands.txt`.
 
-use flaredb::rdb::{Entry, RdbError, Reader, Value};
+use flaredb::rdb::{Object, ObjectEntry, RdbError, Reader};
 
 /// The data after the commands: databases, keys, values, and deadlines after an `@`.
 const CONTENTS: &str = "\
@@ -40,11 +40,11 @@ pub fn text(bytes: &[u8]) -> String {
     }
 }
 
-pub fn line(entry: &Entry) -> String {
+pub fn line(entry: &ObjectEntry) -> String {
     let until = |deadline: Option<u64>| deadline.map_or_else(String::new, |ms| format!("@{ms}"));
-    let value = match &entry.value {
-        Value::String(value) => text(value),
-        Value::Hash(fields) => {
+    let value = match &entry.object {
+        Object::String(value) => text(value),
+        Object::Hash(fields) => {
             let pair = |field: &flaredb::rdb::Field| {
                 format!("{}{}={}", text(&field.name), until(field.deadline), text(&field.value))
             };
@@ -52,7 +52,11 @@ pub fn line(entry: &Entry) -> String {
             pairs.sort();
             pairs.join(" ")
         }
-        Value::Other(kind) => (*kind).to_owned(),
+        Object::List(_) => "list".to_owned(),
+        Object::Set(_) => "set".to_owned(),
+        Object::SortedSet(..) => "sorted set".to_owned(),
+        Object::Stream(_) => "stream".to_owned(),
+        Object::Other(kind) => (*kind).to_owned(),
     };
     format!("{} {}{}: {value}", entry.db, text(&entry.key), until(entry.deadline))
 }
@@ -60,7 +64,7 @@ pub fn line(entry: &Entry) -> String {
 /// Checks the dump of a server that lacks the `missing` commands.
 pub fn check(dump: &[u8], missing: &[&str]) {
     let mut reader = Reader::new(dump).unwrap();
-    let mut found: Vec<_> = reader.by_ref().map(|entry| line(&entry.unwrap())).collect();
+    let mut found: Vec<_> = reader.objects().map(|entry| line(&entry.unwrap())).collect();
     found.sort();
     let has = |command| !missing.contains(&command);
     let expected = CONTENTS.lines().filter(|line| match line.split([' ', ':']).nth(1) {
@@ -83,5 +87,5 @@ pub fn check(dump: &[u8], missing: &[&str]) {
 }
 
 pub fn read(dump: &[u8]) -> Result<usize, RdbError> {
-    Reader::new(dump)?.try_fold(0, |count, entry| entry.map(|_| count + 1))
+    Reader::new(dump)?.objects().try_fold(0, |count, entry| entry.map(|_| count + 1))
 }

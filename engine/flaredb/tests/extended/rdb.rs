@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use flaredb::rdb::{Writer, parse_payload, payload};
+use flaredb::rdb::{Writer, parse_object, payload};
 use test_support::resp::{Redis, Reply, Value, ask, connect, text};
 
 use crate::common::dump::check;
@@ -33,12 +33,12 @@ fn redis_restores_what_is_dumped_and_the_other_way_round() {
     for dumped in [payload(|w| w.string(b"", &[b'x'; 70_000], None)).unwrap(), hash] {
         assert_eq!(client.call_exact(&[b"RESTORE", b"k", b"0", &dumped, b"REPLACE"]), "+OK");
         let theirs = client.run_exact("DUMP k").bytes().to_vec();
-        let value = parse_payload(&theirs).unwrap();
-        assert_eq!(parse_payload(&dumped), Some(value));
+        let value = parse_object(&theirs).unwrap();
+        assert_eq!(parse_object(&dumped), Some(value));
         for at in 0..theirs.len() {
             let mut damaged = theirs.clone();
             damaged[at] ^= 1;
-            assert_eq!(parse_payload(&damaged), None, "byte {at}");
+            assert_eq!(parse_object(&damaged), None, "byte {at}");
         }
     }
 }

@@ -17,7 +17,7 @@ mod work;
 
 use engine::{GroupId, LogId, Op, Ticket};
 use flaredb::kv::handoff::Control;
-use flaredb::kv::{CutTransactions, Held};
+use flaredb::kv::{Contents, CutTransactions};
 use flaredb::slots::SlotRange;
 
 use crate::common::{Client, Host};
@@ -181,9 +181,9 @@ fn a_cut_shows_a_transaction_whole_from_its_commit_point_on() {
         host.groups.iter().for_each(|kv| cut.add(kv));
         let completed = cut.finish();
         let all = host.groups.iter().chain([&completed]);
-        let unlocked = all.flat_map(|kv| kv.contents().filter(|(key, ..)| !kv.is_locked(key)));
+        let unlocked = all.flat_map(|kv| kv.export().filter(|(key, ..)| !kv.is_locked(key)));
         let is_expected =
-            |held| matches!(held, Held::String(value) if value == expected.as_bytes());
+            |held| matches!(held, Contents::String(value) if value == expected.as_bytes());
         assert_eq!(Vec::from_iter(unlocked.map(|(.., held)| is_expected(held))), [true; 2]);
     }
 }

@@ -99,5 +99,5 @@ fn the_limit_on_decompression_applies_to_each_value() {
     let [packed, length] = [parts.len() as u32, 1 << 20].map(u32::to_be_bytes);
     let key = [&[0, 1, b'k', 0xc3, 0x80][..], &packed, &[0x80], &length, &parts].concat();
     let file = [&b"REDIS0009"[..], &key.repeat(1200), &[255], &[0; 8]].concat();
-    assert_eq!(Reader::new(&file[..]).unwrap().map(Result::unwrap).count(), 1200);
+    assert_eq!(Reader::new(&file[..]).unwrap().objects().map(Result::unwrap).count(), 1200);
 }

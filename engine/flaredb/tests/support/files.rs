@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use flaredb::rdb::{Reader, Value};
+use flaredb::rdb::{Object, Reader};
 use test_support::certs::Authority;
 
 /// Returns the sorted paths of all files and directories below `dir`.
@@ -40,9 +40,9 @@ pub(crate) fn flip_bit(path: &Path, offset: u64) {
 /// Reads an RDB file of strings, which must not contain a key twice.
 pub(crate) fn read_strings(file: &Path) -> BTreeMap<String, String> {
     let mut contents = BTreeMap::new();
-    for entry in Reader::new(File::open(file).unwrap()).unwrap() {
+    for entry in Reader::new(File::open(file).unwrap()).unwrap().objects() {
         let entry = entry.unwrap();
-        let Value::String(value) = entry.value else { panic!("not a string") };
+        let Object::String(value) = entry.object else { panic!("not a string") };
         let [key, value] = [entry.key, value].map(|bytes| String::from_utf8(bytes).unwrap());
         assert_eq!(contents.insert(key.clone(), value), None, "{key} is duplicated");
     }

@@ -8,7 +8,7 @@ use crate::common::commands::{exec, fill};
 use crate::common::{Host, settings};
 
 fn key_counts(host: &Host) -> Vec<u64> {
-    host.groups.iter().map(|kv| kv.contents().count() as u64).collect()
+    host.groups.iter().map(|kv| kv.export().count() as u64).collect()
 }
 
 #[test]
