@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use engine::bare::RequestOptions;
 use engine::{GroupId, Op, Outcome, RequestError};
-use flaredb::kv::{Answer, Query, Write};
+use flaredb::kv::{Answer, Write, query};
 
 use super::ClientInput;
 use super::probes::is_lease_probe;
@@ -115,7 +115,7 @@ impl Cluster {
             return self.send_reply(ticket, outcome);
         };
         let (query, then) = (bytes.slice_ref(query), bytes.slice_ref(then));
-        let stamp_ms = Query::decode(&query).map_or(0, |(stamp, _)| stamp).max(wall_ms);
+        let stamp_ms = query::stamp_of(&query).unwrap_or(0).max(wall_ms);
         let client = &self.kv.clients[(ticket % self.plan.clients as u64) as usize];
         if client.ticket != ticket {
             // The client has given up on this request.

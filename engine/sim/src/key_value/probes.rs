@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use engine::bare::{RequestOptions, follower_read};
 use engine::{GroupId, Op, Outcome};
-use flaredb::kv::{Answer, Query, Write};
+use flaredb::kv::{Answer, Write, query};
 
 use crate::cluster::Cluster;
 use crate::messaging::Submission;
@@ -71,7 +71,7 @@ impl Cluster {
 
     pub(crate) fn read_counter(&mut self, group: GroupId, node: usize) {
         let Some(host) = &self.nodes[node].host else { return };
-        let query = Query::Get(&key_of(group)).encode(self.nodes[node].wall_ms(self.now));
+        let query = query::get(self.nodes[node].wall_ms(self.now), &key_of(group));
         let request = if self.leads(node, group) && self.rng.one_in(2) {
             (group, Op::Read(query))
         } else {

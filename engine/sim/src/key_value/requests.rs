@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::Op;
 use flaredb::kv::entry::{self, ExpireIf, HashSet, Life, Presence, SetAnswer, Step};
-use flaredb::kv::{Answer, Query, Write, query};
+use flaredb::kv::{Answer, Write, query};
 
 use super::workload::{Action, Command, Once, Reply, Watched};
 
@@ -40,7 +40,7 @@ impl Action {
             Command::GetMany => {
                 Op::Read(query::hash_many(stamp_ms, key, fields.iter().map(|field| &field[..])))
             }
-            Command::Count => Op::Read(Query::HashSize(key).encode(stamp_ms)),
+            Command::Count => Op::Read(query::hash_size(stamp_ms, key)),
             Command::SetAbsent(value) => set(&[(self.key, value.clone())], HashSet::Absent),
             Command::SetMany(pairs) => set(pairs, HashSet::Status),
             Command::Add(delta) => {
@@ -76,7 +76,7 @@ impl Action {
         let (forever, always, status) = (Life::Forever, Presence::Any, SetAnswer::Status);
         let set = |value, life, presence, answer| Write::Set { key, value, life, presence, answer };
         let write = match &self.command {
-            Command::Get => return Op::Read(Query::Get(key).encode(stamp_ms)),
+            Command::Get => return Op::Read(query::get(stamp_ms, key)),
             Command::GetMany => {
                 return Op::Read(query::many(stamp_ms, names.iter().map(|name| &name[..])));
             }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use engine::{Entry, GroupId, LogId};
 use flaredb::kv::handoff::{Ownership, PartitionInfo};
-use flaredb::kv::{Contents as Value, Held, Kv, Write};
+use flaredb::kv::{Contents as Value, Kv, Write};
 use flaredb::rdb::payload;
 use flaredb::slots::SlotSet;
 
@@ -81,11 +81,9 @@ pub(super) fn contents(kv: &Kv, slots: &SlotSet) -> Contents {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let record = |(key, deadline, value)| {
         let mut fields: Vec<_> = match value {
-            Value::Basic(Held::String(value)) => vec![(String::new(), text(value), None)],
-            Value::Basic(Held::Hash(_, all)) => {
-                all.map(|(n, v)| (text(n), text(v), None)).collect()
-            }
-            Value::Basic(Held::Fading(all)) => {
+            Value::String(value) => vec![(String::new(), text(value), None)],
+            Value::Hash(_, all) => all.map(|(n, v)| (text(n), text(v), None)).collect(),
+            Value::FadingHash(all) => {
                 all.iter().map(|(n, v, at)| (text(n), text(v), *at)).collect()
             }
             // A collection has the same order on all replicas, so its payload can be compared.
