@@ -100,7 +100,7 @@ impl Resharder for Handoffs {
         let observer = context.observer;
         if let Some(preparation) = &self.preparation {
             for node in observer.present() {
-                context.orders(node).into_iter().for_each(|o| o.probe = Some(preparation.number));
+                context.probe(node, preparation.number);
             }
         }
         for id in context.next.abandoned.clone() {

@@ -35,10 +35,15 @@ const HOLD_MS: u64 = 5000;
 /// A state that must last before the coordinator acts on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
+    /// [`Record::holds`] has this value.
     Held(u64),
+    /// The move of this group looks finished.
     MoveDone(u64),
+    /// The group of a move is gone, or has other members than the move was planned for.
     MoveObsolete(u64),
+    /// The recorded split or merge from the first group to the second is not running.
     ReshardIdle(u64, u64),
+    /// No node has a replica of this abandoned group.
     NeverCreated(u64),
 }
 
@@ -51,6 +56,7 @@ struct Timers {
 
 /// The inputs and outputs of one round.
 pub struct Context<'a, R: Resharder> {
+    /// The latest reports.
     pub observer: &'a Observer<R::Keys>,
     /// The record with this round's changes.
     pub next: Record,
@@ -75,12 +81,20 @@ impl<R: Resharder> Context<'_, R> {
     }
 
     /// Returns the orders for `node`, which makes it report more often. `None` if it is absent.
-    pub fn orders(&mut self, node: NodeId) -> Option<&mut Orders<R::Step>> {
+    fn orders(&mut self, node: NodeId) -> Option<&mut Orders<R::Step>> {
         let basis = self.observer.stamp(node)?;
         let empty = Orders { basis, commands: Vec::new(), probe: None };
         Some(self.orders.entry(node).or_insert(empty))
     }
 
+    /// Asks `node` for the ID that a group with this number would get there.
+    pub fn probe(&mut self, node: NodeId, number: u64) {
+        if let Some(orders) = self.orders(node) {
+            orders.probe = Some(number);
+        }
+    }
+
+    /// Orders `node` to execute a step for `group`, unless the node is absent.
     pub fn order(&mut self, node: NodeId, group: GroupId, command: Command<R::Step>) {
         if let Some(orders) = self.orders(node) {
             orders.commands.push((group.0, command));

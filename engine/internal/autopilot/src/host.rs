@@ -27,6 +27,7 @@ pub trait Keys: Clone + Debug + Default + PartialEq + Serialize + DeserializeOwn
     /// Whether a group's number is reserved for the record.
     fn may_be_home(group: GroupId) -> bool;
 
+    /// Whether the group owns no keys.
     fn is_empty(&self) -> bool;
 
     /// Whether a split may be possible.
@@ -41,6 +42,7 @@ pub trait Keys: Clone + Debug + Default + PartialEq + Serialize + DeserializeOwn
 
 /// The coordinator's part in splits and merges. Each new coordinator starts from the default.
 pub trait Resharder: Debug + Default {
+    /// The keys of a group.
     type Keys: Keys;
     /// An order for [`Host::execute`]. It must be safe to repeat.
     type Step: Clone + Debug + PartialEq + Serialize + DeserializeOwned;
@@ -81,13 +83,16 @@ pub struct Cluster {
 
 /// A node during one poll of its agent, and the requests that the home group understands.
 pub trait Host<R: Resharder> {
+    /// Returns the link to this node's replica of the home group.
     fn exchange(&self) -> &Exchange;
 
     /// Returns the group to send heartbeats to.
     fn home(&self) -> GroupId;
 
+    /// Returns the facts that the coordinator needs besides the reports.
     fn cluster(&self) -> Cluster;
 
+    /// Returns this node's resources, and the use of the groups that it leads.
     fn usage(&self) -> Usage<R::Keys>;
 
     /// Whether this node would miss that the autopilot is turned on, unless it asks `home`.
@@ -99,6 +104,7 @@ pub trait Host<R: Resharder> {
     /// Returns the linearizable read that calls [`Exchange::heartbeat`].
     fn heartbeat(node: NodeId, report: &[u8]) -> Op;
 
+    /// Decodes the reply to that read.
     fn parse_heartbeat(reply: &[u8]) -> Option<HeartbeatReply>;
 
     /// Returns the write that calls [`Register::apply`].

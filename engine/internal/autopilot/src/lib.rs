@@ -12,8 +12,8 @@
 //! - Orders are executed only by the process whose report they were planned from, and only soon.
 //!
 //! # Use
-//! `flaredb` and `ranges` run it through the traits in `host`. The hidden modules exist for those
-//! two crates, and may change in any release. Only the record is a stable API:
+//! `flaredb` and `ranges` run it through the traits in `host`. The crate is internal to them, and
+//! its API may change in any release. The JSON of the record is a stored format:
 //!
 //! ```
 //! let record = autopilot::Record::parse(r#"{"enabled":true,"splits_done":3}"#)?;
@@ -23,23 +23,15 @@
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod agent;
 mod backoff;
-#[doc(hidden)]
 pub mod coordinator;
-#[doc(hidden)]
 pub mod host;
-#[doc(hidden)]
 pub mod message;
-#[doc(hidden)]
 pub mod observer;
-#[doc(hidden)]
 pub mod planner;
-#[doc(hidden)]
 pub mod plant;
 mod record;
-#[doc(hidden)]
 pub mod register;
 #[cfg(test)]
 mod testing;

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 /// The resources of a node, and what its replicas use.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Usage<K> {
+    /// The node's failure domain.
     pub zone: Option<String>,
+    /// The number of its cores.
     pub cores: u64,
     /// Zero for no limit.
     pub memory_limit: u64,
@@ -17,11 +19,14 @@ pub struct Usage<K> {
     pub groups: BTreeMap<u64, GroupUsage<K>>,
 }
 
+/// What one group uses, as its leader reports it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct GroupUsage<K> {
+    /// The size of its data.
     pub bytes: u64,
     /// Key lookups since the node started.
     pub lookups: u64,
+    /// The keys that it owns.
     #[serde(rename = "slots")]
     pub keys: K,
     /// The group is giving keys away.
@@ -33,51 +38,68 @@ pub struct GroupUsage<K> {
 /// Identifies a report: the run of its node, and that node's monotonic time.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Stamp {
+    /// Differs between runs of the node.
     pub process: u64,
+    /// When the report was made.
     pub at_ms: u64,
 }
 
 /// The state of one node. Its compact encoding fixes the fields and their order, at every level.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Report<K, R = String> {
+    /// Identifies this report.
     pub stamp: Stamp,
     /// The replies of all shards to [`AdminOp::Groups`].
     pub replicas: R,
+    /// The resources of the node, and the groups that it leads.
     pub usage: Usage<K>,
-    /// The ID that the number in [`Orders::probe`] would be created with on this node.
+    /// The ID that the number that the coordinator has probed would get on this node.
     pub next_id: Option<u64>,
 }
 
 /// The coordinator's orders for one node. A node that gets orders reports more often.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Orders<S> {
+pub(crate) struct Orders<S> {
     /// The node's latest report when the orders were planned.
     pub(crate) basis: Stamp,
     /// Group IDs, each with a step.
     pub(crate) commands: Vec<(u64, Command<S>)>,
     /// A group number that a split is about to take.
-    pub probe: Option<u64>,
+    pub(crate) probe: Option<u64>,
 }
 
 /// One step for one group. Each is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command<S> {
+    /// Creates an empty replica, which the leader fills.
     Join,
+    /// Deletes a replica that is no longer a member.
     Drop {
+        /// The index of the configuration that lacks it.
         epoch: u64,
     },
+    /// Leaves a joint configuration.
     Leave,
+    /// Transfers the leadership.
     Transfer {
+        /// The new leader.
         to: u64,
     },
+    /// Changes the members.
     Change {
+        /// The index of the configuration that the change was planned for.
         epoch: u64,
+        /// The new role of each affected node.
         steps: Vec<(Role, u64)>,
     },
+    /// Creates a replica of a new group.
     Create {
+        /// The initial voters.
         voters: Vec<u64>,
     },
+    /// Starts an election.
     Campaign,
+    /// A step of a split or merge, which the host executes.
     #[serde(untagged)]
     Reshard(S),
 }
@@ -85,8 +107,11 @@ pub enum Command<S> {
 /// The role that a membership change gives a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
+    /// It votes.
     Voter,
+    /// It receives the log, and does not vote.
     Learner,
+    /// It is no longer a member.
     Removed,
 }
 

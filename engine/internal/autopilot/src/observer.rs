@@ -44,6 +44,7 @@ pub struct Observer<K> {
 }
 
 impl<K: Keys> Observer<K> {
+    /// Replaces a node's report. `at_ms` is the monotonic time of its arrival.
     pub fn receive(&mut self, node: NodeId, report: Parsed<K>, at_ms: u64) {
         let Parsed { stamp, replicas: (replicas, is_draining), usage, next_id } = report;
         let replicas = replicas.into_iter().map(|report| (report.group, report)).collect();
@@ -55,6 +56,7 @@ impl<K: Keys> Observer<K> {
         self.present.retain(|_, received| now_ms < received.at_ms + ABSENT_MS);
     }
 
+    /// Returns the nodes that have reported recently.
     pub fn present(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.present.keys().copied()
     }

@@ -45,7 +45,6 @@ impl Default for Policy {
 impl Policy {
     /// Rejects settings under which the autopilot would undo its own changes. The error uses the
     /// caller's names for three of the settings.
-    #[doc(hidden)]
     pub fn check(&self, [tolerance, merge_bytes, split_bytes]: [&str; 3]) -> Result<(), String> {
         if !(2..=1000).contains(&self.tolerance_percent) {
             return Err(format!("{tolerance} is {}; expected 2 to 1000", self.tolerance_percent));
@@ -112,7 +111,7 @@ impl Move {
         Self { is_refill: true, ..Self::new(Some(node), BTreeSet::new(), voters, Reason::Repair) }
     }
 
-    #[doc(hidden)]
+    /// Returns the members that the move must reach.
     pub fn goal(&self) -> Goal {
         let without = self.remove.iter().copied().map(NodeId).collect();
         Goal { with: self.add.into_iter().map(NodeId).collect(), without }
@@ -132,7 +131,7 @@ pub struct Reshard {
 }
 
 impl Reshard {
-    #[doc(hidden)]
+    /// Creates the record of a merge, or of a split if `split` is given.
     pub fn new(from: u64, to: u64, split: Option<(u16, Vec<u64>)>) -> Self {
         Self { from, to, split }
     }
@@ -153,7 +152,7 @@ pub struct Split {
 }
 
 impl Split {
-    #[doc(hidden)]
+    /// Creates the record of a split that is about to start.
     pub fn new(parent: u64, child: u64, key: Vec<u8>, voters: Vec<u64>) -> Self {
         Self { parent, child, key, voters }
     }
@@ -237,7 +236,6 @@ impl Record {
     }
 
     /// Whether a group takes part in a running split or merge.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_resharding(&self, id: u64) -> bool {
         self.reshard.as_ref().is_some_and(|job| [job.from, job.to].contains(&id))

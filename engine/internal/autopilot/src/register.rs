@@ -16,10 +16,12 @@ use crate::plant::AutopilotPlant;
 pub struct Register {
     /// The number of writes so far.
     pub version: u64,
+    /// The encoded record.
     pub value: String,
 }
 
 impl Register {
+    /// Whether it has ever been written.
     pub fn is_set(&self) -> bool {
         self.version > 0
     }
@@ -38,7 +40,9 @@ impl Register {
 /// The reply to a heartbeat.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HeartbeatReply {
+    /// The current register.
     pub register: Register,
+    /// The node's orders as JSON, if the coordinator has any.
     pub orders: Option<String>,
 }
 

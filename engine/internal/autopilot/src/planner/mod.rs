@@ -23,19 +23,26 @@ pub(crate) const SETTLE_MS: u64 = 3000;
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
+    /// Reporting, and able to take replicas.
     Up,
     /// Draining, or its disk is full. It gets no replicas.
     Draining,
     /// Not reporting, and within its grace period.
     Absent,
+    /// Absent for longer than the grace period.
     Dead,
 }
 
+/// A node as the planner sees it.
 #[derive(Clone, Debug)]
 pub struct NodeState {
+    /// The node ID.
     pub id: u64,
+    /// Whether it reports and takes replicas.
     pub status: Status,
+    /// Its failure domain.
     pub zone: Option<String>,
+    /// The number of its cores.
     pub cores: u64,
     /// Zero for no limit.
     pub memory_limit: u64,
@@ -44,16 +51,21 @@ pub struct NodeState {
 /// A group as its leader reports it. Without a leader, only the voters are known.
 #[derive(Clone, Debug, Default)]
 pub struct GroupState<K> {
+    /// The group ID, with its generation.
     pub id: u64,
+    /// Whether a leader has reported.
     pub has_leader: bool,
+    /// The nodes that vote in it.
     pub voters: Vec<u64>,
     /// The voters whose node is present and has no working replica.
     pub broken: Vec<u64>,
     /// The learners, and the nodes that have a replica without being members.
     pub strays: Vec<u64>,
+    /// The size of its data.
     pub bytes: u64,
     /// `None` until it has been measured.
     pub ops_per_second: Option<u64>,
+    /// The keys that it owns.
     pub keys: K,
     /// A handoff or a joint configuration is in progress.
     pub is_busy: bool,
@@ -74,7 +86,9 @@ pub struct GroupState<K> {
 pub struct Observation<K> {
     /// In ascending order of ID.
     pub nodes: Vec<NodeState>,
+    /// Every group that a node reports.
     pub groups: Vec<GroupState<K>>,
+    /// A split takes a higher group number than this.
     pub initial_groups: u64,
     /// A group with fewer voters is refilled.
     pub replicas: usize,
@@ -83,15 +97,30 @@ pub struct Observation<K> {
 /// A split or merge to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposal {
-    Split { from: u64, number: u64 },
-    Merge { from: u64, to: u64 },
+    /// Copies a part of a group to a new one.
+    Split {
+        /// The group to split.
+        from: u64,
+        /// The number of the new group.
+        number: u64,
+    },
+    /// Moves all keys of a group to another.
+    Merge {
+        /// The group that retires.
+        from: u64,
+        /// The group that takes its keys.
+        to: u64,
+    },
 }
 
 /// A split in place to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SplitProposal {
+    /// The group to split.
     pub parent: u64,
+    /// The new group.
     pub child: u64,
+    /// The voters of both groups.
     pub voters: Vec<u64>,
     /// Its size calls for the split.
     pub is_large: bool,
@@ -99,15 +128,17 @@ pub struct SplitProposal {
     pub is_hot: bool,
 }
 
+/// The changes to start.
 #[derive(Debug, Default)]
 pub struct Plan {
     /// New moves, and replacements for running ones, by group ID.
     pub moves: Vec<(u64, Move)>,
+    /// A merge, or a split that copies keys.
     pub reshard: Option<Proposal>,
     /// In ascending order of the new groups.
     pub splits: Vec<SplitProposal>,
     /// The next value of [`Record::is_balancing`].
-    pub is_balancing: bool,
+    pub(crate) is_balancing: bool,
     /// Problems that need an operator.
     pub warnings: Vec<String>,
 }
