@@ -8,7 +8,7 @@
 //! # Request path
 //! [`resp`] parses a command, the command table validates it, and [`slots`] maps its keys to a
 //! group. The command is encoded as a [`kv::Write`], which the engine replicates, or as a
-//! [`kv::Query`], which it reads. The connection renders the result as a RESP reply.
+//! [`kv::query`], which it reads. The connection renders the result as a RESP reply.
 //!
 //! # Invariants
 //! - Replies are sent in request order.
@@ -62,6 +62,7 @@ mod spec;
 mod state;
 mod sync;
 
+pub use config::settings::Settings;
 pub use server::connection::Connection;
 pub use server::sequencer::Sequencer;
-pub use server::{Server, Settings};
+pub use state::Server;

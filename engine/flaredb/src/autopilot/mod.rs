@@ -9,8 +9,9 @@ mod reshard;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use autopilot::Policy;
 use autopilot::agent::Agent;
-pub use autopilot::{Move, Policy, Reason, Record, Reshard};
+pub use autopilot::{Reason, Record};
 use engine::{GroupId, NodeView, Op, Outcome};
 
 use self::host::Node;
@@ -20,7 +21,6 @@ use crate::state::Server;
 
 /// A node's part of the autopilot. The caller supplies time and submits the requests.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Autopilot {
     agent: Agent<Handoffs>,
 }
@@ -56,7 +56,6 @@ impl Autopilot {
 
     /// For the simulator: returns whether `op` is a heartbeat of `node` that carries a report.
     #[cfg(feature = "planted-bugs")]
-    #[doc(hidden)]
     #[must_use]
     pub fn is_report(node: engine::NodeId, op: &Op) -> bool {
         let empty = crate::kv::handoff::heartbeat_query(node, &[]);

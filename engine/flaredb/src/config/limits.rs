@@ -11,7 +11,7 @@ macro_rules! limits {
         /// Overrides of the default resource limits.
         #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
         #[serde(deny_unknown_fields)]
-        pub struct LimitsEntry {
+        pub(crate) struct LimitsEntry {
             $(
                 $(#[$attribute])*
                 #[serde(default, deserialize_with = $parse)]
@@ -22,7 +22,7 @@ macro_rules! limits {
         impl LimitsEntry {
             /// Returns the default limits with these overrides applied.
             #[must_use]
-            pub fn limits(&self) -> Limits {
+            pub(crate) fn limits(&self) -> Limits {
                 let mut limits = Limits::default();
                 $(if let Some(value) = self.$key {
                     limits.$field = value;

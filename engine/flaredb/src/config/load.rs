@@ -62,7 +62,7 @@ impl Config {
 
     /// Returns one line per setting with its name, source and value. The password is redacted.
     #[must_use]
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let width = SETTINGS.iter().map(|setting| setting.key.len()).max().unwrap_or(0);
         let lines = SETTINGS.iter().map(|setting| {
             let value = match setting.key {

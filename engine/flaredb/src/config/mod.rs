@@ -30,12 +30,12 @@ use serde::Deserialize;
 use server_common::address::NodeAddresses;
 
 pub use self::error::ConfigError;
-pub use self::limits::LimitsEntry;
+pub(crate) use self::limits::LimitsEntry;
 use self::settings::Settings;
 pub(crate) use self::sources::Sources;
 use self::table::SETTINGS;
 pub(crate) use self::table::Values;
-pub use self::tls::{ClientTlsEntry, TlsEntry};
+pub(crate) use self::tls::{ClientTlsEntry, TlsEntry};
 use self::values::{check_tuning, invalid};
 use crate::kv::entry::VALUE_BYTES_MAX;
 use crate::kv::{COMMAND_VERSION, hash};
@@ -50,7 +50,7 @@ pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
 /// A setting that takes a number or a keyword, such as `cores`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(untagged)]
-pub enum NumberOrWord {
+pub(crate) enum NumberOrWord {
     /// A number.
     Number(u64),
     /// A keyword, such as `auto`.
@@ -59,7 +59,7 @@ pub enum NumberOrWord {
 
 /// The source of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// The built-in default.
     Default,
     /// The value recorded in the data directory at first start.

@@ -13,27 +13,27 @@ use super::{Config, ConfigError};
 /// The `[tls]` table: mutual TLS between nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-pub struct TlsEntry {
+pub(crate) struct TlsEntry {
     /// This node's certificate, in PEM.
-    pub cert: PathBuf,
+    pub(crate) cert: PathBuf,
     /// The certificate's private key, in PEM.
-    pub key: PathBuf,
+    pub(crate) key: PathBuf,
     /// The certificate of the CA that signed all node certificates, in PEM.
-    pub ca: PathBuf,
+    pub(crate) ca: PathBuf,
     /// Node 3 presents a certificate for `node-3.<domain>`. Defaults to the cluster name.
-    pub domain: Option<String>,
+    pub(crate) domain: Option<String>,
 }
 
 /// The `[client_tls]` table: TLS on the client port.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-pub struct ClientTlsEntry {
+pub(crate) struct ClientTlsEntry {
     /// The server certificate presented to clients, in PEM.
-    pub cert: PathBuf,
+    pub(crate) cert: PathBuf,
     /// The certificate's private key, in PEM.
-    pub key: PathBuf,
+    pub(crate) key: PathBuf,
     /// If set, clients must present a certificate signed by this CA.
-    pub ca: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
 }
 
 impl TlsEntry {

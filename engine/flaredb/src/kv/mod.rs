@@ -37,8 +37,8 @@ pub(crate) use format::answer::{
 pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;
 pub(crate) use format::versions::{GROUPS_VERSION, OLDEST_PEER_VERSION};
-pub use format::{Answer, Items, List, Query, Write, entry, glob, query};
-pub(crate) use format::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
+pub use format::{Answer, Items, List, Write, entry, query};
+pub(crate) use format::{PLACE_BITS, Query, SCAN_BUCKET_BITS, glob, hash};
 pub use group::distributed::CutTransactions;
 pub(crate) use group::local_reads::is_data_query;
 pub use group::{Kv, handoff};
@@ -54,5 +54,3 @@ pub use partition::types::{Contents, StreamFields};
 pub(crate) use partition::{checked, databases, request, types, work};
 pub use storage::gauges::KvGauges;
 pub(crate) use storage::time::later;
-
-pub use crate::resp::number;

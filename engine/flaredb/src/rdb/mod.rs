@@ -58,7 +58,7 @@ pub(crate) const USERS_FIELD: &[u8] = b"flaredb-users";
 pub(crate) const REDIS_VERSION: &str = flaredb_lua::REDIS_VERSION;
 
 /// Maximum string length that is read, in bytes: the default `proto-max-bulk-len` of Redis.
-pub const STRING_BYTES_MAX: u64 = 512 << 20;
+pub(crate) const STRING_BYTES_MAX: u64 = 512 << 20;
 
 /// A field of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,6 @@ use super::{ConsumerGroup, Field, Stream};
 
 /// A key with a value of any supported type.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ObjectEntry {
     /// The Redis database number.
     pub db: u64,
@@ -22,7 +21,6 @@ pub struct ObjectEntry {
 
 /// A value of any type. Members are in file order, and are not checked for duplicates.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Object {
     /// A string.
     String(Vec<u8>),
@@ -46,7 +44,7 @@ impl Object {
 
     /// Returns the length of the longest string, element, field name or field value, in bytes.
     #[must_use]
-    pub fn longest(&self) -> usize {
+    pub(crate) fn longest(&self) -> usize {
         let strings = match self {
             Self::String(value) => return value.len(),
             Self::Hash(fields) => {

@@ -32,7 +32,7 @@ pub struct StreamId(u128);
 
 impl StreamId {
     /// `0-0`, which no entry has.
-    pub const MIN: Self = Self(0);
+    pub(crate) const MIN: Self = Self(0);
     /// The highest ID.
     pub const MAX: Self = Self(u128::MAX);
 
@@ -44,7 +44,7 @@ impl StreamId {
 
     /// Returns the time part.
     #[must_use]
-    pub const fn ms(self) -> u64 {
+    pub(crate) const fn ms(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
@@ -79,7 +79,6 @@ impl fmt::Display for StreamId {
 
 /// The state of a stream besides its entries, as set by XSETID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamMetadata {
     /// The last ID that was generated. No entry has a higher one.
     pub last_id: StreamId,
@@ -134,7 +133,7 @@ impl Stream {
 
     /// Names the unsupported state that was skipped, such as `IDMP records`, if there was any.
     #[must_use]
-    pub fn omitted(&self) -> Option<&'static str> {
+    pub(crate) fn omitted(&self) -> Option<&'static str> {
         self.omitted
     }
 

@@ -2,7 +2,7 @@
 
 /// Parses a canonical decimal integer: an optional minus, no leading zeros, no spaces, no overflow.
 #[must_use]
-pub fn parse_i64(bytes: &[u8]) -> Option<i64> {
+pub(crate) fn parse_i64(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes.split_first()? {
         (b'-', rest) => (true, rest),
         _ => (false, bytes),
@@ -24,7 +24,7 @@ pub fn parse_i64(bytes: &[u8]) -> Option<i64> {
 
 /// Parses an unsigned decimal integer, such as a scan cursor.
 #[must_use]
-pub fn parse_u64(bytes: &[u8]) -> Option<u64> {
+pub(crate) fn parse_u64(bytes: &[u8]) -> Option<u64> {
     if bytes.is_empty() || bytes.len() > 20 || !bytes.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -33,7 +33,7 @@ pub fn parse_u64(bytes: &[u8]) -> Option<u64> {
 
 /// An integer formatted in decimal, without allocation.
 #[derive(Clone, Copy, Debug)]
-pub struct Decimal {
+pub(crate) struct Decimal {
     bytes: [u8; 20],
     start: usize,
 }
@@ -47,7 +47,7 @@ const PAIRS: &[u8; 200] = b"0001020304050607080910111213141516171819\
 impl Decimal {
     /// Formats a signed integer.
     #[must_use]
-    pub fn new(n: i64) -> Self {
+    pub(crate) fn new(n: i64) -> Self {
         let mut digits = Self::unsigned(n.unsigned_abs());
         if n < 0 {
             digits.start -= 1;
@@ -58,7 +58,7 @@ impl Decimal {
 
     /// Formats an unsigned integer.
     #[must_use]
-    pub fn unsigned(n: u64) -> Self {
+    pub(crate) fn unsigned(n: u64) -> Self {
         let mut bytes = [0; 20];
         let mut start = bytes.len();
         let mut rest = n;
@@ -81,7 +81,7 @@ impl Decimal {
 
     /// The digits as bytes.
     #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
 }

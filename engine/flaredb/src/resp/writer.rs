@@ -8,7 +8,7 @@ use super::number::Decimal;
 
 /// The version of the protocol that a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Version {
+pub(crate) enum Version {
     /// RESP2, which every connection starts with.
     #[default]
     Two,
@@ -19,28 +19,28 @@ pub enum Version {
 impl Version {
     /// Returns 2 or 3.
     #[must_use]
-    pub fn number(self) -> i64 {
+    pub(crate) fn number(self) -> i64 {
         if self == Self::Two { 2 } else { 3 }
     }
 }
 
 /// Appends replies in one version of the protocol.
 #[derive(Debug)]
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     /// The output buffer.
-    pub out: &'a mut Vec<u8>,
+    pub(crate) out: &'a mut Vec<u8>,
     /// The protocol version.
-    pub version: Version,
+    pub(crate) version: Version,
 }
 
 impl<'a> Writer<'a> {
     /// Creates a writer that appends to `out`.
-    pub fn new(out: &'a mut Vec<u8>, version: Version) -> Self {
+    pub(crate) fn new(out: &'a mut Vec<u8>, version: Version) -> Self {
         Self { out, version }
     }
 
     /// Writes a simple string such as `OK`.
-    pub fn status(&mut self, word: &str) {
+    pub(crate) fn status(&mut self, word: &str) {
         self.line(b'+', word.as_bytes());
     }
 
@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes an error. `text` starts with the error code; line breaks become spaces.
-    pub fn error(&mut self, text: &str) {
+    pub(crate) fn error(&mut self, text: &str) {
         self.error_bytes(text.as_bytes());
     }
 
@@ -63,12 +63,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes an integer.
-    pub fn integer(&mut self, n: i64) {
+    pub(crate) fn integer(&mut self, n: i64) {
         self.line(b':', Decimal::new(n).as_bytes());
     }
 
     /// Writes a bulk string.
-    pub fn bulk(&mut self, bytes: &[u8]) {
+    pub(crate) fn bulk(&mut self, bytes: &[u8]) {
         self.bulk_start(bytes.len());
         self.out.extend_from_slice(bytes);
         self.end();
@@ -80,7 +80,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a verbatim string, or a bulk string in RESP2.
-    pub fn verbatim(&mut self, text: &str) {
+    pub(crate) fn verbatim(&mut self, text: &str) {
         if self.version == Version::Two {
             return self.bulk(text.as_bytes());
         }
@@ -108,7 +108,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a null, or a null bulk string in RESP2.
-    pub fn nil(&mut self) {
+    pub(crate) fn nil(&mut self) {
         self.out.extend_from_slice(if self.version == Version::Two {
             b"$-1\r\n"
         } else {
@@ -134,17 +134,17 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the header of an array of `len` elements.
-    pub fn array(&mut self, len: usize) {
+    pub(crate) fn array(&mut self, len: usize) {
         self.length(b'*', len);
     }
 
     /// Writes the header of a set of `len` elements, or of an array in RESP2.
-    pub fn set(&mut self, len: usize) {
+    pub(crate) fn set(&mut self, len: usize) {
         self.length(if self.version == Version::Two { b'*' } else { b'~' }, len);
     }
 
     /// Writes the header of a map, or of an array of alternating keys and values in RESP2.
-    pub fn map(&mut self, pairs: usize) {
+    pub(crate) fn map(&mut self, pairs: usize) {
         match self.version {
             Version::Two => self.length(b'*', pairs * 2),
             Version::Three => self.length(b'%', pairs),
@@ -174,7 +174,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the terminating CRLF.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.out.extend_from_slice(b"\r\n");
     }
 }

@@ -40,7 +40,6 @@ enum Purpose {
 
 /// The state of a node's periodic work. It performs no I/O, so the simulator runs it too.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Maintenance {
     in_flight: BTreeMap<u64, Purpose>,
     last_ticket: u64,

@@ -1,6 +1,4 @@
 //! The network-facing layer: node startup, client connections and the HTTP port.
-//!
-//! [`Server`] is the state that all connections of a node share, created from [`Settings`].
 
 mod autopilot;
 pub(crate) mod connection;
@@ -18,6 +16,3 @@ mod script_runner;
 mod sentinel_events;
 pub(crate) mod sequencer;
 pub(crate) mod users;
-
-pub use crate::config::settings::Settings;
-pub use crate::state::{ClientCounters, Server};

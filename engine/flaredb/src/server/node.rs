@@ -183,7 +183,7 @@ impl Node {
 
     /// Returns whether all shards are still running.
     #[must_use]
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.engine.is_running()
     }
 

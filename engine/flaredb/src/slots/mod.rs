@@ -85,7 +85,7 @@ fn hashed_part(key: &[u8]) -> &[u8] {
 
 /// CRC-16/XMODEM: polynomial 0x1021, starting at 0, four bytes per step.
 #[must_use]
-pub fn crc16(bytes: &[u8]) -> u16 {
+pub(crate) fn crc16(bytes: &[u8]) -> u16 {
     let (mut crc, mut rest) = (0u16, bytes);
     while let [a, b, c, d, tail @ ..] = rest {
         crc = TABLES[3][(*a ^ (crc >> 8) as u8) as usize]
@@ -146,7 +146,7 @@ impl SlotMap {
 
     /// Returns the slots of a group, or `None` if the group is not in the map.
     #[must_use]
-    pub fn range_of(self, group: GroupId) -> Option<SlotRange> {
+    pub(crate) fn range_of(self, group: GroupId) -> Option<SlotRange> {
         let ordinal = u32::try_from(group.number().checked_sub(1)?).ok()?;
         let groups = u32::from(self.groups);
         if ordinal >= groups {

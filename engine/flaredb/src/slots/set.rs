@@ -9,7 +9,6 @@ use super::{SLOTS, SlotRange};
 /// A set of slots, stored as ascending ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<SlotRange>")]
-#[non_exhaustive]
 pub struct SlotSet(Vec<SlotRange>);
 
 impl SlotSet {

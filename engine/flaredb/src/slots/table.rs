@@ -15,7 +15,6 @@ use crate::sync::lock;
 
 /// A range of slots and the group that owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Assignment {
     /// The slots.
     pub slots: SlotRange,
@@ -74,7 +73,6 @@ impl Route {
 
 /// Maps every slot to its owner, as far as this node knows. Looking up a slot takes no lock.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SlotTable {
     initial: SlotMap,
     /// One [`Route`] per slot, allocated at the first change.
@@ -115,7 +113,7 @@ impl SlotTable {
 
     /// Returns the slots of the group with this number.
     #[must_use]
-    pub fn slots_of(&self, group: GroupId) -> SlotSet {
+    pub(crate) fn slots_of(&self, group: GroupId) -> SlotSet {
         if self.is_initial() {
             return self.initial.range_of(group).into_iter().collect();
         }

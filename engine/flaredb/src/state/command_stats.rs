@@ -9,7 +9,7 @@ pub(crate) const COMMANDS_MAX: usize = 512;
 
 /// Per-command latency histograms of one shard. Written only by the shard's thread.
 #[derive(Debug)]
-pub struct CommandTimes(Box<[OnceLock<Histogram>]>);
+pub(crate) struct CommandTimes(Box<[OnceLock<Histogram>]>);
 
 impl Default for CommandTimes {
     fn default() -> Self {

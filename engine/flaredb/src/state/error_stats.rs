@@ -32,7 +32,7 @@ pub(crate) type ErrorTotals = [u64; CODES.len()];
 
 /// Error replies of one shard, counted by error code. Written only by the shard's thread.
 #[derive(Debug, Default)]
-pub struct ErrorCounts([Counter; CODES.len()]);
+pub(crate) struct ErrorCounts([Counter; CODES.len()]);
 
 impl ErrorCounts {
     /// Counts an error reply.

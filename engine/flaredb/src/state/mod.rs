@@ -59,19 +59,19 @@ const SAMPLE_EVERY_MS: u64 = 1000;
 
 /// Client statistics of one shard. Written only by the shard's thread.
 #[derive(Debug, Default)]
-pub struct ClientCounters {
+pub(crate) struct ClientCounters {
     /// Commands received from clients.
-    pub commands: Counter,
+    pub(crate) commands: Counter,
     /// Error replies sent.
-    pub errors: ErrorCounts,
+    pub(crate) errors: ErrorCounts,
     /// Commands redirected to another node.
-    pub redirects: Counter,
+    pub(crate) redirects: Counter,
     /// Connections closed because of a protocol error.
-    pub protocol_errors: Counter,
+    pub(crate) protocol_errors: Counter,
     /// Latency by command.
-    pub times: CommandTimes,
+    pub(crate) times: CommandTimes,
     /// When a slow command was last recorded, in Unix milliseconds.
-    pub slow_ms: Counter,
+    pub(crate) slow_ms: Counter,
 }
 
 /// The counter values at the last CONFIG RESETSTAT.
@@ -221,7 +221,7 @@ impl Server {
     /// Returns the initial mapping of slots to groups. See [`Server::slot_table`] for the current
     /// one.
     #[must_use]
-    pub fn slots(&self) -> SlotMap {
+    pub(crate) fn slots(&self) -> SlotMap {
         self.slots
     }
 
@@ -277,7 +277,7 @@ impl Server {
 
     /// Returns the request size limits for authenticated clients.
     #[must_use]
-    pub fn limits(&self) -> &Limits {
+    pub(crate) fn limits(&self) -> &Limits {
         &self.limits
     }
 

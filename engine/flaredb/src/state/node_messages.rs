@@ -21,7 +21,7 @@ impl Server {
 
     /// Sends a message to [`Server::receive_from_node`] of a node, which may be this one. It
     /// arrives at most once, and never during this call. Returns `false` if it was dropped.
-    pub fn send_to_node(&self, node: NodeId, message: impl Into<Bytes>) -> bool {
+    pub(crate) fn send_to_node(&self, node: NodeId, message: impl Into<Bytes>) -> bool {
         self.messenger.send(node, message.into())
     }
 

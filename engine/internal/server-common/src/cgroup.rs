@@ -6,7 +6,7 @@ use std::path::Path;
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, in bytes. cgroup v1
 /// reports "no limit" as a very large number.
 #[must_use]
-pub fn memory_limit() -> Option<u64> {
+pub(crate) fn memory_limit() -> Option<u64> {
     lowest_limit(&read_to_string("/proc/self/cgroup").ok()?, |path| read_to_string(path).ok())
 }
 

@@ -15,7 +15,7 @@ pub mod backup_pace;
 pub mod browsers;
 #[cfg(feature = "engine")]
 pub mod certs;
-pub mod cgroup;
+mod cgroup;
 pub mod cluster_name;
 pub mod config_file;
 pub mod connections;

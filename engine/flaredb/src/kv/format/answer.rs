@@ -61,7 +61,7 @@ pub enum Answer<'a> {
     Answers(Items<'a>),
     /// The transaction was aborted because a watched key changed.
     Changed,
-    /// The replica is too stale for a [`Query::Recent`](super::Query::Recent).
+    /// The replica is too stale for a `Query::Recent`.
     Old,
     /// A reply that is already encoded as RESP.
     Written(&'a [u8]),
@@ -133,7 +133,7 @@ impl<'a> Answer<'a> {
     /// and the refusal of a slot that the group does not own. Reads only the first byte, since it
     /// runs for every reply.
     #[must_use]
-    pub fn is_final(bytes: &[u8]) -> bool {
+    pub(crate) fn is_final(bytes: &[u8]) -> bool {
         !matches!(bytes.first(), Some(&(BEHIND | OLD | MOVED)))
     }
 

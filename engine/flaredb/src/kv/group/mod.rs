@@ -48,7 +48,7 @@ use crate::slots::{SlotMap, SlotRange, SlotSet};
 
 /// The key-value [`StateMachine`] of one Raft group.
 ///
-/// It applies encoded [`Write`]s and evaluates encoded [`Query`]s. Both produce an [`Answer`].
+/// It applies encoded [`Write`]s and evaluates encoded queries. Both produce an [`Answer`].
 #[derive(Debug)]
 pub struct Kv {
     group: GroupId,

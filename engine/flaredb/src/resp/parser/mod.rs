@@ -25,18 +25,18 @@ const PLACES_KEPT: usize = 1024;
 
 /// Size limits for client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Maximum size of one argument, in bytes.
-    pub bulk_bytes_max: usize,
+    pub(crate) bulk_bytes_max: usize,
     /// Maximum number of arguments per command.
-    pub arguments_max: usize,
+    pub(crate) arguments_max: usize,
     /// Maximum size of one command, in bytes.
-    pub command_bytes_max: usize,
+    pub(crate) command_bytes_max: usize,
 }
 
 impl Limits {
     /// Limits for unauthenticated clients.
-    pub const STRANGER: Self =
+    pub(crate) const STRANGER: Self =
         Self { bulk_bytes_max: 16 * 1024, arguments_max: 10, command_bytes_max: 64 * 1024 };
 
     /// Limits for values of up to this many bytes.
@@ -59,7 +59,7 @@ impl Limits {
 
 /// Malformed RESP or an exceeded [`Limits`] value. The parser cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProtocolError {
+pub(crate) enum ProtocolError {
     /// The argument count is invalid or too large. State unchanged.
     #[error("invalid multibulk length")]
     ArrayLength,
@@ -99,7 +99,7 @@ fn printable(byte: u8) -> char {
 
 /// The arguments of a command, the name first.
 #[derive(Clone, Copy, Debug)]
-pub struct Args<'a> {
+pub(crate) struct Args<'a> {
     bytes: &'a [u8],
     places: &'a [(u32, u32)],
 }
@@ -113,20 +113,20 @@ impl<'a> Args<'a> {
 
     /// Returns the number of arguments, including the command name.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.places.len()
     }
 
     /// Returns whether there are no arguments.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
     /// Returns the argument at this index, or an empty slice if it is out of range.
     #[must_use]
     #[inline]
-    pub fn at(&self, number: usize) -> &'a [u8] {
+    pub(crate) fn at(&self, number: usize) -> &'a [u8] {
         match self.places.get(number) {
             Some(&(start, end)) => &self.bytes[start as usize..end as usize],
             None => b"",
@@ -135,12 +135,12 @@ impl<'a> Args<'a> {
 
     /// Returns the arguments without the first `number`.
     #[must_use]
-    pub fn after(&self, number: usize) -> Self {
+    pub(crate) fn after(&self, number: usize) -> Self {
         Self { places: self.places.get(number..).unwrap_or_default(), ..*self }
     }
 
     /// Iterates over the arguments from this index.
-    pub fn from(&self, number: usize) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
+    pub(crate) fn from(&self, number: usize) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let bytes = self.bytes;
         let places = self.places.get(number..).unwrap_or_default();
         places.iter().map(move |&(start, end)| &bytes[start as usize..end as usize])
@@ -155,14 +155,14 @@ impl<'a> Args<'a> {
 
     /// Copies the arguments so that they outlive the input buffer.
     #[must_use]
-    pub fn keep(&self) -> KeptArgs {
+    pub(crate) fn keep(&self) -> KeptArgs {
         KeptArgs::from_words(self.from(0))
     }
 }
 
 /// Owned arguments, for a command that is executed later.
 #[derive(Clone, Debug)]
-pub struct KeptArgs {
+pub(crate) struct KeptArgs {
     bytes: Vec<u8>,
     places: Vec<(u32, u32)>,
 }
@@ -181,20 +181,20 @@ impl KeptArgs {
 
     /// Borrows the arguments.
     #[must_use]
-    pub fn args(&self) -> Args<'_> {
+    pub(crate) fn args(&self) -> Args<'_> {
         Args { bytes: &self.bytes, places: &self.places }
     }
 
     /// Returns the memory usage, in bytes.
     #[must_use]
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.bytes.len() + size_of_val(&self.places[..])
     }
 }
 
 /// An incremental parser of RESP requests.
 #[derive(Debug, Default)]
-pub struct Parser {
+pub(crate) struct Parser {
     places: Vec<(u32, u32)>,
     /// How far the input has been understood.
     at: usize,
@@ -216,7 +216,11 @@ impl Parser {
     /// # Errors
     /// The input is malformed or exceeds a limit. The parser cannot continue.
     #[inline]
-    pub fn next(&mut self, input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
+    pub(crate) fn next(
+        &mut self,
+        input: &[u8],
+        limits: &Limits,
+    ) -> Result<Option<usize>, ProtocolError> {
         if self.at == 0 {
             self.start();
             if let Some(length) = short::array(input, limits, &mut self.places) {
@@ -254,7 +258,7 @@ impl Parser {
     /// Returns the arguments of the command last parsed by [`Parser::next`], given the same
     /// `input`.
     #[must_use]
-    pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
+    pub(crate) fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let bytes = if self.inline { &self.words } else { input };
         Args { bytes, places: &self.places }
     }

@@ -65,7 +65,7 @@ impl Server {
     /// Publishes a message to the subscribers on all nodes, like `PUBLISH` or, if `sharded`,
     /// `SPUBLISH`. Returns the number of receivers on this node. Never blocks. A message on a
     /// channel of Redis Sentinel is dropped.
-    pub fn publish(&self, channel: &[u8], payload: &[u8], sharded: bool) -> u64 {
+    pub(crate) fn publish(&self, channel: &[u8], payload: &[u8], sharded: bool) -> u64 {
         if is_sentinel_channel(channel) {
             return 0;
         }
@@ -77,7 +77,7 @@ impl Server {
 
     /// Returns the number of receivers that [`Server::publish`] would report now.
     #[must_use]
-    pub fn receivers(&self, channel: &[u8], sharded: bool) -> u64 {
+    pub(crate) fn receivers(&self, channel: &[u8], sharded: bool) -> u64 {
         lock(&self.pubsub.registry).receivers(channel_kind(sharded), channel)
     }
 }

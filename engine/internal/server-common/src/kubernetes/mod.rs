@@ -95,7 +95,7 @@ impl ManifestOptions {
 
     /// Returns the memory limit of a pod, in MiB.
     #[must_use]
-    pub fn memory_mib(&self) -> u64 {
+    fn memory_mib(&self) -> u64 {
         self.memory / MIB
     }
 

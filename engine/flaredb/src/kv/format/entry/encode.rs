@@ -49,7 +49,7 @@ pub fn hash_set<'k>(
 }
 
 /// Encodes a [`Write::HashSetFor`] from alternating field names and values.
-pub fn hash_set_for<'k>(
+pub(crate) fn hash_set_for<'k>(
     stamp: u64,
     key: &'k [u8],
     pairs: impl Iterator<Item = &'k [u8]> + Clone,
@@ -61,7 +61,7 @@ pub fn hash_set_for<'k>(
 }
 
 /// Encodes a [`Write::HashExpire`].
-pub fn hash_expire<'k>(
+pub(crate) fn hash_expire<'k>(
     stamp: u64,
     key: &'k [u8],
     fields: impl Iterator<Item = &'k [u8]> + Clone,

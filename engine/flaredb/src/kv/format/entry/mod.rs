@@ -7,7 +7,8 @@ mod decode;
 mod encode;
 mod operands;
 
-pub use encode::{delete, hash_expire, hash_remove, hash_set, hash_set_for, set_many, transaction};
+pub use encode::{delete, hash_remove, hash_set, set_many, transaction};
+pub(crate) use encode::{hash_expire, hash_set_for};
 pub use operands::{ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step};
 
 use super::codec::List;
@@ -292,7 +293,7 @@ pub enum Write<'a> {
     },
     /// Runs steps atomically and returns their replies. Aborts if a watched key has changed.
     Transaction {
-        /// Alternating keys and versions, see [`super::Query::Versions`].
+        /// Alternating keys and versions, see [`super::query::versions`].
         watched: List<'a>,
         /// The steps, see [`Step`].
         steps: List<'a>,

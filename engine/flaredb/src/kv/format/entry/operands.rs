@@ -73,13 +73,13 @@ pub struct ExpireIf(pub u8);
 
 impl ExpireIf {
     /// Only if the key has no expiry.
-    pub const NX: u8 = 1;
+    pub(crate) const NX: u8 = 1;
     /// Only if the key has an expiry.
-    pub const XX: u8 = 2;
+    pub(crate) const XX: u8 = 2;
     /// Only if the new expiry is later; no expiry counts as the latest.
-    pub const GT: u8 = 4;
+    pub(crate) const GT: u8 = 4;
     /// Only if the new expiry is earlier; no expiry counts as the latest.
-    pub const LT: u8 = 8;
+    pub(crate) const LT: u8 = 8;
     /// No condition: a script repeats an expiry that it has set, which sends no keyspace event.
     pub(in crate::kv) const REPEATED: u8 = 0x80;
 
@@ -93,7 +93,7 @@ impl ExpireIf {
 
     /// Returns whether the expiry `after` may replace `before`. `None` means no expiry.
     #[must_use]
-    pub fn allows(self, before: Option<u64>, after: Option<u64>) -> bool {
+    pub(crate) fn allows(self, before: Option<u64>, after: Option<u64>) -> bool {
         let latest = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
         let forbidden = (self.has(Self::NX) && before.is_some())
             || (self.has(Self::XX) && before.is_none())

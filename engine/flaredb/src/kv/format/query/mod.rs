@@ -3,7 +3,7 @@
 mod operands;
 
 pub(crate) use operands::KeyFilter;
-pub use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
+pub(crate) use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
 
 use bytes::Bytes;
 
@@ -59,7 +59,7 @@ pub(in crate::kv) const READ_LOCKED_KEYS: u8 = 37;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Query<'a> {
+pub(crate) enum Query<'a> {
     /// The value of a key, or nil (GET).
     Get(&'a [u8]),
     /// The value or nil for each key (MGET).
@@ -236,7 +236,7 @@ pub fn hash_many<'k>(
 }
 
 /// Encodes a [`Query::HashLives`].
-pub fn hash_lives<'k>(
+pub(crate) fn hash_lives<'k>(
     stamp: u64,
     key: &'k [u8],
     unit: LifeUnit,
@@ -248,7 +248,7 @@ pub fn hash_lives<'k>(
 impl<'a> Query<'a> {
     /// Encodes the query. `stamp` is the requesting node's clock in Unix milliseconds.
     #[must_use]
-    pub fn encode(&self, stamp: u64) -> Bytes {
+    pub(crate) fn encode(&self, stamp: u64) -> Bytes {
         match *self {
             Self::Get(key) => encode(GET, stamp, &[Raw(key)]),
             Self::Length(key) => encode(LENGTH, stamp, &[Raw(key)]),
@@ -306,7 +306,7 @@ impl<'a> Query<'a> {
     /// Decodes a query and its timestamp. Returns `None` if it is malformed.
     #[must_use]
     #[inline(always)]
-    pub fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
         match header(bytes)? {
             (GET, stamp, key) => Some((stamp, Self::Get(key))),
             (operation, stamp, operands) => Self::decode_other(operation, stamp, operands),

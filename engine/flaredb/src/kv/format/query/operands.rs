@@ -4,11 +4,11 @@ use crate::kv::format::kind::Kind;
 
 /// The unit in which an expiry is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LifeUnit {
+pub(crate) struct LifeUnit {
     /// Milliseconds if true, otherwise rounded seconds.
-    pub millis: bool,
+    pub(crate) millis: bool,
     /// A Unix time if true, otherwise the remaining TTL.
-    pub absolute: bool,
+    pub(crate) absolute: bool,
 }
 
 impl LifeUnit {
@@ -23,7 +23,7 @@ impl LifeUnit {
 
 /// The types of values other than collections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyKind {
+pub(crate) enum KeyKind {
     /// A byte string.
     String,
     /// Fields with values.
@@ -32,11 +32,11 @@ pub enum KeyKind {
 
 impl KeyKind {
     /// Both types.
-    pub const ALL: [Self; 2] = [Self::String, Self::Hash];
+    pub(crate) const ALL: [Self; 2] = [Self::String, Self::Hash];
 
     /// Returns the name that TYPE reports.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::String => "string",
             Self::Hash => "hash",
@@ -46,7 +46,7 @@ impl KeyKind {
 
 /// The key filter of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Only {
+pub(crate) enum Only {
     /// All keys.
     All,
     /// Keys of this type.
@@ -112,7 +112,7 @@ impl KeyFilter {
 
 /// The property of a hash field that a query returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldAsk {
+pub(crate) enum FieldAsk {
     /// The field's value, or nil.
     Value,
     /// 1 if the field exists, otherwise 0.
@@ -123,7 +123,7 @@ pub enum FieldAsk {
 
 /// The parts of a hash that a query returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HashPart {
+pub(crate) enum HashPart {
     /// Names and values.
     Both,
     /// Names.
@@ -134,7 +134,7 @@ pub enum HashPart {
 
 /// The sampling mode of HRANDFIELD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drawn {
+pub(crate) enum Drawn {
     /// One field name.
     One,
     /// Up to this many distinct fields.
@@ -145,7 +145,7 @@ pub enum Drawn {
 
 /// A property of a key, reported by OBJECT or MEMORY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyFact {
+pub(crate) enum KeyFact {
     /// The encoding that Redis would use for the value.
     Encoding,
     /// The reference count, always 1.

@@ -28,7 +28,6 @@ struct Locked {
 /// of every group to [`CutTransactions::add`], one at a time, and take the locked keys from
 /// [`CutTransactions::finish`]. Each transaction is then either whole or absent.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct CutTransactions {
     locked: BTreeMap<(TransactionId, GroupId), Locked>,
     work: BTreeMap<(TransactionId, GroupId), Bytes>,
@@ -68,7 +67,7 @@ impl CutTransactions {
 
     /// Returns the number of transactions that hold locks in the added groups.
     #[must_use]
-    pub fn in_progress(&self) -> usize {
+    pub(crate) fn in_progress(&self) -> usize {
         let ids = Vec::from_iter(self.locked.keys().map(|(id, _)| id));
         ids.chunk_by(|a, b| a == b).count()
     }

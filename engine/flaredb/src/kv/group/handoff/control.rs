@@ -17,7 +17,6 @@ use crate::slots::{SlotRange, SlotSet};
 ///
 /// Every node of the cluster must support command version 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Control {
     /// Starts a job that gives the group's slots within `range` to another group. Repeating it
     /// while that job runs has no effect.

@@ -27,7 +27,6 @@ const SAMPLED_FIELDS: u64 = 4;
 
 /// The slots of a group and its handoffs in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Ownership {
     /// The group's ID, with its generation.
     pub group: u64,
@@ -61,7 +60,6 @@ fn is_zero(count: &u64) -> bool {
 
 /// A partition that a group serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PartitionInfo {
     /// Its slots.
     pub slots: SlotSet,
@@ -75,7 +73,6 @@ pub struct PartitionInfo {
 
 /// A job and its current handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OutgoingInfo {
     /// The target's ID, with its generation.
     pub to: u64,
@@ -106,7 +103,6 @@ impl OutgoingInfo {
 
 /// Slots that a group is receiving.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct IncomingInfo {
     /// The source's ID, with its generation.
     pub from: u64,

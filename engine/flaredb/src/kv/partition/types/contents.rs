@@ -16,7 +16,6 @@ const GROUP_OVERHEAD: usize = 64;
 type StreamEntries<'a> = Box<dyn Iterator<Item = (StreamId, StreamFields<'a>)> + 'a>;
 
 /// A value borrowed from the state machine. A collection has its length and an iterator.
-#[non_exhaustive]
 pub enum Contents<'a> {
     /// A string.
     String(&'a [u8]),
