@@ -7,7 +7,7 @@ use engine::{GroupId, NodeId};
 
 use crate::cli::admin::remote::Cluster;
 use crate::kv::handoff::Ownership;
-use crate::slots::{Assignment, SlotMap, SlotSet, SlotTable};
+use crate::slots::{Assignment, SlotSet, SlotTable};
 
 /// The slots that a group owned at one point in time.
 #[derive(Debug)]

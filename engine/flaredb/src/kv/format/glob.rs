@@ -10,7 +10,7 @@ pub(crate) const STEPS_MAX: u64 = 16 << 20;
 pub(crate) const TOO_HARD: &str = "ERR the pattern takes too long to match a name; use fewer stars";
 
 /// Returns whether the whole text matches the pattern, in O(pattern × text) time at worst.
-#[must_use]
+#[cfg(test)]
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     Pattern::new(pattern).matches_within(text, &mut { u64::MAX }).unwrap_or(false)
 }

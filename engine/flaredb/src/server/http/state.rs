@@ -11,7 +11,6 @@ use super::cross_group::CrossGroupWork;
 use super::operations::{AutopilotState, BackupState, DiskState};
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use super::transfers::{self, TransferStats};
-use crate::slots::SlotRange;
 use crate::state::hot_keys::{COMMANDS, SampledKey};
 use crate::state::local_reads::LocalReads;
 use crate::state::memory::MemoryState;
