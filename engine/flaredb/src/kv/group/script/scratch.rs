@@ -1,7 +1,7 @@
 //! Evaluates a request whose keys are in several slots, on copies of the keys.
 //!
-//! One read fetches the version and an excerpt of each key. Before command version 7 it fetches the
-//! DUMP payload instead. The effects entry then commits as a distributed transaction.
+//! One read fetches the version and an excerpt of each key. The effects entry then commits as a
+//! distributed transaction.
 
 use bytes::Bytes;
 use engine::NodeView;
