@@ -12,9 +12,9 @@ const CHECKSUM_VERSION: u32 = 5;
 
 /// A streaming RDB reader that holds one key in memory at a time.
 ///
-/// [`Reader::objects`] yields entries in file order and verifies the checksum at the end. It stops after
-/// the first [`RdbError`]. Empty hashes, lists, sets and sorted sets, left behind by old Redis
-/// bugs, are skipped.
+/// [`Reader::objects`] yields entries in file order and verifies the checksum at the end. It stops
+/// after the first [`RdbError`]. Empty hashes, lists, sets and sorted sets, left behind by old
+/// Redis bugs, are skipped.
 pub struct Reader<R> {
     input: Input<R>,
     version: u32,

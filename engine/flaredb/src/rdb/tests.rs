@@ -93,7 +93,9 @@ proptest! {
             *place.get_mut(&mut file[9..]) = byte;
         }
         let intact = file.iter().zip(SAVED[which]).take_while(|(new, old)| new == old).count();
-        let keys = |file| Vec::from_iter(Reader::new(file).unwrap().objects().map_while(Result::ok));
+        let keys = |file| {
+            Vec::from_iter(Reader::new(file).unwrap().objects().map_while(Result::ok))
+        };
         prop_assert!(keys(&file[..]).starts_with(&keys(&file[..intact])));
         // A checksum of zero is not verified.
         let may_lack_checksum = file.windows(9).any(|bytes| bytes == [255, 0, 0, 0, 0, 0, 0, 0, 0]);

@@ -20,7 +20,7 @@ use crate::kv::format::script_call::{ScriptCall, is_call, is_command_call};
 use crate::kv::format::{List, Query, Write};
 use crate::slots::{SlotList, slot_of};
 
-/// A decoded entry. Several operation codes decode to the same [`Write`], and differ in how it runs.
+/// A decoded entry. Several operation codes decode to one [`Write`], and run it differently.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::kv) enum Mutation<'a> {
     Write(Write<'a>),
