@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use raft_core::NodeId;
-use server_common::address::{Address, NodeAddresses, UNRESOLVED, duplicate_name};
+use server_common::address::{Address, NodeAddresses, duplicate_name};
 
-use crate::config::{Config, NodeEntry};
+use crate::config::Config;
 use crate::node::StartError;
-use crate::options::ServerOptions;
 
 const NODE_NOT_LISTED: &str = "set `node` or --node to one of the IDs listed in [[nodes]]";
-const NAMES_MISSING: &str =
-    "[[nodes]] has host names; pass the result of ServerOptions::read to Server::start_with";
 
 pub(crate) struct Addresses {
     pub(crate) listen_peer: SocketAddr,
@@ -26,19 +23,14 @@ pub(crate) struct Addresses {
 
 impl Addresses {
     /// Resolves this node's own names, and refuses a peer port without protection. Blocks.
-    pub(crate) fn resolve(config: &Config, options: &ServerOptions) -> Result<Self, StartError> {
-        let named =
-            |n: &NodeEntry| NodeAddresses::with_names(n.id, n.peer, n.client, &options.nodes);
-        let mut own = config.own().map(named).ok_or(StartError::Config(NODE_NOT_LISTED))?;
-        let mut others: Vec<_> = config.nodes.iter().map(named).collect();
-        if others.iter().any(|n| [&n.peer, &n.client].contains(&&Address::Ip(UNRESOLVED))) {
-            return Err(StartError::Config(NAMES_MISSING));
-        }
+    pub(crate) fn resolve(config: &Config) -> Result<Self, StartError> {
+        let mut own = config.own().cloned().ok_or(StartError::Config(NODE_NOT_LISTED))?;
+        let mut others = config.nodes.clone();
         if duplicate_name(&others).is_some() {
             return Err(StartError::Config("[[nodes]] lists a host name and port twice"));
         }
         others.retain(|node| node.id != own.id);
-        let given = [options.listen_peer, options.listen_client];
+        let given = [config.listen_peer, config.listen_client];
         let listen_peer = given[0].unwrap_or_else(|| own.peer.listen_addr());
         let listen_client = given[1].unwrap_or_else(|| own.client.listen_addr());
         config.check_peer_port(listen_peer)?;

@@ -21,7 +21,6 @@ use crate::backup;
 use crate::config::Config;
 use crate::machine::Machine;
 use crate::node::{RaftNode, StartError};
-use crate::options::ServerOptions;
 
 const SUFFIX: &str = ".db";
 /// A crash leaves a file with this suffix.
@@ -44,16 +43,13 @@ pub(crate) struct BackupSchedule {
 
 impl BackupSchedule {
     /// Returns the schedule if `backup_dir` is set.
-    pub(crate) fn new(
-        config: &Config,
-        options: &ServerOptions,
-    ) -> Result<Option<Self>, StartError> {
-        let Some(directory) = options.backup_dir.clone() else { return Ok(None) };
+    pub(crate) fn new(config: &Config) -> Result<Option<Self>, StartError> {
+        let Some(directory) = config.backup_dir.clone() else { return Ok(None) };
         if directory.as_os_str().is_empty() {
             let why = "`backup_dir` is empty; set it to a directory, or remove it";
             return Err(StartError::Config(why));
         }
-        let interval = options.backup_interval.unwrap_or(DEFAULT_INTERVAL);
+        let interval = config.backup_interval.unwrap_or(DEFAULT_INTERVAL);
         if interval.as_secs() == 0 {
             return Err(StartError::Config("`backup_interval` must be at least 1s"));
         }
@@ -61,7 +57,7 @@ impl BackupSchedule {
             names: BackupNames::new(directory, &config.cluster, config.node),
             cluster_id: config.cluster_id() as u64,
             interval,
-            keep: options.backup_keep.map_or(DEFAULT_KEEP, NonZeroUsize::get),
+            keep: config.backup_keep.map_or(DEFAULT_KEEP, NonZeroUsize::get),
             newest: AtomicU64::new(0),
         }))
     }

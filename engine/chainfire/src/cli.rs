@@ -11,18 +11,17 @@ use std::time::UNIX_EPOCH;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use net::{PortSecurity, TlsError};
 use raft_core::GroupId;
-use server_common::address::{is_unresolved, wait_for_names};
+use server_common::address::{Address, NodeAddresses, is_unresolved, wait_for_names};
 use server_common::{atomic_file, data_dir, files, print_line, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Addresses;
 use crate::backup;
 use crate::backup_schedule::BackupSchedule;
-use crate::config::{Config, ConfigError, NodeEntry};
+use crate::config::{Config, ConfigError};
 use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
 use crate::node::{Salvaged, StartError, check_data_directory};
-use crate::options::ServerOptions;
 use crate::restore::{RestoreOptions, restore};
 use crate::security::ClientPort;
 use crate::server::Server;
@@ -51,7 +50,7 @@ enum Command {
     /// Run one node of a cluster
     Start {
         #[command(flatten)]
-        node: NodeOptions,
+        node: NodeArgs,
         /// Validate the settings, the secrets, the TLS files and the data directory, and exit
         #[arg(long)]
         check: bool,
@@ -71,7 +70,7 @@ If clients such as Kubernetes cache keys and watch them, keep the revision from 
 --bump-revision 1000000000 --mark-compacted, with the same number on every node.")]
     Restore {
         #[command(flatten)]
-        node: NodeOptions,
+        node: NodeArgs,
         #[command(flatten)]
         options: RestoreOptions,
     },
@@ -93,7 +92,7 @@ Examples:
 }
 
 #[derive(Debug, Args)]
-struct NodeOptions {
+struct NodeArgs {
     /// TOML configuration file (see node.example.toml)
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -105,15 +104,15 @@ struct NodeOptions {
     data: Option<PathBuf>,
 }
 
-impl NodeOptions {
-    fn read(self) -> Result<Config, Failure> {
+impl NodeArgs {
+    fn read(&self) -> Result<Config, Failure> {
         let mut config = Config::read(&self.config)?;
         if let Some(node) = self.node {
             config.node = node;
-        } else if ServerOptions::read(&self.config)?.node_from_hostname {
+        } else if config.node_from_hostname {
             config.node = node_from_hostname(&config)?;
         }
-        config.data = self.data.unwrap_or(config.data);
+        config.data = self.data.clone().unwrap_or(config.data);
         crate::values::check(&config)?;
         data_dir::warning(&config.data).inspect(|text| eprintln!("chainfire: warning: {text}"));
         Ok(config)
@@ -168,13 +167,11 @@ pub fn run() -> ExitCode {
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
         Command::Generate(artifact) => Ok(artifact.print(Cli::command())?),
         Command::Dev(options) => runtime.block_on(dev(&options)),
-        Command::Start { node, check: true, .. } => check(node),
-        Command::Start { node, check: false, bootstrap_with_majority } => runtime.block_on(async {
-            let options = wait_for_names("chainfire", || ServerOptions::read(&node.config))
-                .map_err(|e| Misconfigured(e.into()))?;
-            let options = ServerOptions { bootstrap_with_majority, ..options };
-            start(&node.read().map_err(Misconfigured)?, &options).await
-        }),
+        Command::Start { node, check: true, .. } => check(&node.read().map_err(Misconfigured)?),
+        Command::Start { node, check: false, bootstrap_with_majority } => {
+            let config = wait_for_names("chainfire", || node.read()).map_err(Misconfigured)?;
+            runtime.block_on(start(&Config { bootstrap_with_majority, ..config }))
+        }
         Command::Restore { node, options } => restore(&node.read()?, &options),
         Command::Salvage { file, dirs } => salvage(&file, &dirs),
     });
@@ -200,28 +197,26 @@ fn is_misconfigured(error: &Failure) -> bool {
     }
 }
 
-async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> {
+async fn start(config: &Config) -> Result<(), Failure> {
     log_to_stderr(&config.log);
     crate::etcd_variables::warn();
-    let server = Server::start_with(config, options).await?;
+    let server = Server::start(config).await?;
     print_line!("node {} of cluster {} is up", config.node, config.cluster);
     let tls = if config.client_tls.is_some() { "https://" } else { "" };
     print_line!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
     run_until_signal(vec![server]).await
 }
 
-fn check(node: NodeOptions) -> Result<(), Failure> {
-    let options = ServerOptions::read(&node.config).map_err(|e| Misconfigured(e.into()))?;
-    let config = node.read().map_err(Misconfigured)?;
+fn check(config: &Config) -> Result<(), Failure> {
     // Shows the warnings about addresses and ports that a start would log.
     log_to_stderr("warn");
     server_common::cluster_name::warning(&config.cluster, &config.data)
         .inspect(|text| tracing::warn!("{text}"));
-    let addresses = Addresses::resolve(&config, &options)?;
+    let addresses = Addresses::resolve(config)?;
     let listen = addresses.listen_client;
-    let client_port = ClientPort::new(&config, &options, listen, config.client_tls()?);
-    options.root_password()?;
-    BackupSchedule::new(&config, &options)?;
+    let client_port = ClientPort::new(config, listen, config.client_tls()?);
+    config.root_password()?;
+    BackupSchedule::new(config)?;
     let node = config.node()?;
     crate::node::check_start(&node)?;
     let (peer_addr, peer_tls) =
@@ -261,11 +256,11 @@ async fn dev(options: &DevOptions) -> Result<(), Failure> {
     log_to_stderr(&options.log);
     crate::etcd_variables::warn();
     let dir = DevDir::open(options.data.as_deref())?;
-    let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let local = |port: u16| Address::Ip(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     let entry = |place| {
         let client = options.port + place;
         let (peer, client) = (local(client + PEER_PORT_OFFSET), local(client));
-        NodeEntry { id: u64::from(place) + 1, peer, client }
+        NodeAddresses { id: u64::from(place) + 1, peer, client }
     };
     let nodes: Vec<_> = (0..options.nodes).map(entry).collect();
     let data = |id| dir.path.join(format!("node-{id}"));

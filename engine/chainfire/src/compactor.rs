@@ -7,9 +7,9 @@ use prost::Message;
 use raft_core::Role;
 
 use crate::api::CompactionRequest;
+use crate::config::Config;
 use crate::machine::Machine;
 use crate::node::RaftNode;
-use crate::options::ServerOptions;
 use crate::store::Command;
 use crate::store::command::What;
 
@@ -47,10 +47,10 @@ impl Compactor {
     }
 }
 
-/// Compacts according to `options` until the node stops.
-pub(crate) async fn run(node: RaftNode<Machine>, options: ServerOptions) {
-    let age = options.auto_compaction_seconds.map(|seconds| Duration::from_secs(seconds.get()));
-    let revisions = options.auto_compaction_revisions;
+/// Compacts according to `config` until the node stops.
+pub(crate) async fn run(node: RaftNode<Machine>, config: Config) {
+    let age = config.auto_compaction_seconds.map(|seconds| Duration::from_secs(seconds.get()));
+    let revisions = config.auto_compaction_revisions;
     let revisions = revisions.map(|count| i64::try_from(count.get()).unwrap_or(i64::MAX));
     if age.is_none() && revisions.is_none() {
         return;

@@ -83,8 +83,6 @@ mod lease_timers;
 mod machine;
 mod node;
 #[cfg(feature = "server")]
-mod options;
-#[cfg(feature = "server")]
 mod peer_queries;
 #[cfg(feature = "server")]
 mod quota;
@@ -106,7 +104,7 @@ mod watches;
 #[cfg(feature = "engine")]
 pub use adapter::{EngineAdapter, EngineMachine};
 #[cfg(feature = "server")]
-pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
+pub use config::{ClientTlsEntry, Config, ConfigError, TlsEntry};
 pub use net::{ClusterSecret, OpenPeerPort, SecretError, Tls, TlsError};
 pub use node::{
     BootstrapError, ChangeError, ChangeRefusal, Condition, NodeConfig, NodeHealth, NodeOptions,
@@ -114,9 +112,9 @@ pub use node::{
     SnapshotFile, StartError, StateMachine, TransferError, WriteError, bootstrap_from_snapshot,
     salvage,
 };
-#[cfg(feature = "server")]
-pub use options::ServerOptions;
 pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term};
 #[cfg(feature = "server")]
 pub use server::Server;
+#[cfg(feature = "server")]
+pub use server_common::address::{Address, NodeAddresses};
 pub use wal::scrub::ScrubConfig;

@@ -6,7 +6,6 @@ use std::time::SystemTime;
 use net::{ClientTls, expiry_warning};
 
 use crate::config::Config;
-use crate::options::ServerOptions;
 
 /// The protection of the client port. [`RaftNode`](crate::RaftNode) knows that of the peer port.
 #[derive(Clone, Debug)]
@@ -18,14 +17,9 @@ pub(crate) struct ClientPort {
 }
 
 impl ClientPort {
-    pub(crate) fn new(
-        config: &Config,
-        options: &ServerOptions,
-        listen: SocketAddr,
-        tls: Option<ClientTls>,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, listen: SocketAddr, tls: Option<ClientTls>) -> Self {
         let has_ca = config.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
-        Self { listen, tls, has_ca, is_insecure: options.insecure_clients }
+        Self { listen, tls, has_ca, is_insecure: config.insecure_clients }
     }
 
     /// Returns whether clients on other machines are served while authentication is disabled.

@@ -18,7 +18,6 @@ use crate::config::Config;
 use crate::grpc::{Authenticator, Availability, Router, Shared};
 use crate::machine::Machine;
 use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError, listen};
-use crate::options::ServerOptions;
 use crate::security::ClientPort;
 use crate::store::Command;
 use crate::store::command::What;
@@ -53,23 +52,15 @@ impl Server {
     /// # Errors
     /// [`StartError`] if the server could not start. Nothing is left running.
     pub async fn start(config: &Config) -> Result<Self, StartError> {
-        Self::start_with(config, &ServerOptions::default()).await
-    }
-
-    /// Like [`Server::start`], with further settings.
-    ///
-    /// # Errors
-    /// [`StartError`] if the server could not start. Nothing is left running.
-    pub async fn start_with(config: &Config, options: &ServerOptions) -> Result<Self, StartError> {
         crate::values::check(config)?;
-        let settings = (config.clone(), options.clone());
-        let resolved = spawn_blocking(move || Addresses::resolve(&settings.0, &settings.1)).await;
+        let settings = config.clone();
+        let resolved = spawn_blocking(move || Addresses::resolve(&settings)).await;
         let addresses = resolved.map_err(|error| StartError::Thread(error.into()))??;
         let (client, tls) = (addresses.client, config.client_tls()?);
-        let root_password = options.root_password()?;
+        let root_password = config.root_password()?;
         let is_enabling_auth = Arc::new(AtomicBool::new(root_password.is_some()));
-        let client_port = ClientPort::new(config, options, addresses.listen_client, tls.clone());
-        let backups = BackupSchedule::new(config, options)?.map(Arc::new);
+        let client_port = ClientPort::new(config, addresses.listen_client, tls.clone());
+        let backups = BackupSchedule::new(config)?.map(Arc::new);
         // Bind first, to detect a port conflict before anything starts.
         let listener = listen(addresses.listen_client).await?;
         let bytes = Arc::new(AtomicUsize::new(0));
@@ -81,7 +72,7 @@ impl Server {
             NodeOptions {
                 listen: Some(addresses.listen_peer),
                 host_names: addresses.host_names(),
-                ..options.node()
+                ..config.node_options()
             },
             machine,
             peer_queries::answer,
@@ -102,11 +93,11 @@ impl Server {
             proposals_failed: AtomicU64::new(0),
             diverged: Arc::clone(&diverged),
             peers: addresses.peer_urls().collect(),
-            authenticator: Authenticator::new(auth_enabled, options.token_ttl()),
+            authenticator: Authenticator::new(auth_enabled, config.token_ttl()),
             client_port,
             is_enabling_auth: Arc::clone(&is_enabling_auth),
             backups: backups.clone(),
-            progress_interval: options.progress_interval(),
+            progress_interval: config.progress_interval(),
         };
         shared.security_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         let (stop, stopped) = oneshot::channel();
@@ -126,7 +117,7 @@ impl Server {
             tokio::spawn(maintenance),
             tokio::spawn(quota::warn(Arc::clone(&bytes), config.quota_bytes)),
             tokio::spawn(quota::warn_of_cgroup()),
-            tokio::spawn(compactor::run(node.clone(), options.clone())),
+            tokio::spawn(compactor::run(node.clone(), config.clone())),
             tokio::spawn(peer_queries::sync_lease_timers(node.clone())),
             tokio::spawn(peer_queries::compare_hashes(node.clone(), diverged)),
         ];
@@ -236,7 +227,7 @@ async fn run_maintenance(
     let mut led = None;
     loop {
         tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-        let NodeStatus { role, term, leader, stopped, command_version, .. } = node.status();
+        let NodeStatus { role, term, leader, stopped, .. } = node.status();
         if leader.is_some() && std::mem::replace(&mut led, leader) != leader {
             leader_changes.fetch_add(1, Ordering::Relaxed);
         }
@@ -257,11 +248,7 @@ async fn run_maintenance(
         while node.local(move |machine| machine.drop_some(droppable)).await == Ok(true) {}
         if role == Role::Leader {
             let mut ends = JoinSet::new();
-            for mut expiry in overdue {
-                if command_version < 1 {
-                    // Older members ignore this field and could reach a different result.
-                    expiry.heard = 0;
-                }
+            for expiry in overdue {
                 let node = node.clone();
                 // The next check retries a failed expiry.
                 ends.spawn(async move { drop(node.propose(command(What::Expire(expiry))).await) });

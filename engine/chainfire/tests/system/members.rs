@@ -6,7 +6,7 @@ use std::path::Path;
 use chainfire::api::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
 };
-use chainfire::{Config, NodeEntry, NodeId, Server};
+use chainfire::{Address, Config, NodeAddresses, NodeId, Server};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for_async};
 use tokio::time::timeout;
@@ -15,20 +15,24 @@ use crate::support::addresses;
 use crate::support::client::Client;
 
 /// Returns nodes with reserved addresses and consecutive IDs.
-fn entries(from: u64, count: usize) -> Vec<NodeEntry> {
+fn entries(from: u64, count: usize) -> Vec<NodeAddresses> {
     let all = addresses(2 * count);
-    let entry = |(id, pair): (u64, &[_])| NodeEntry { id, peer: pair[0], client: pair[1] };
+    let entry = |(id, pair): (u64, &[_])| NodeAddresses {
+        id,
+        peer: Address::Ip(pair[0]),
+        client: Address::Ip(pair[1]),
+    };
     (from..).zip(all.chunks(2)).map(entry).collect()
 }
 
-fn config(id: u64, nodes: &[NodeEntry], dir: &Path) -> Config {
+fn config(id: u64, nodes: &[NodeAddresses], dir: &Path) -> Config {
     let data = dir.join(format!("node-{id}"));
     let mut config = Config::new(id, "test", data, nodes.to_vec());
     config.snapshot_log_bytes = 20_000;
     config
 }
 
-async fn start_all(nodes: &[NodeEntry], dir: &Path) -> Vec<Server> {
+async fn start_all(nodes: &[NodeAddresses], dir: &Path) -> Vec<Server> {
     let mut servers = Vec::new();
     for node in nodes {
         servers.push(Server::start(&config(node.id, nodes, dir)).await.unwrap());
@@ -43,7 +47,7 @@ async fn stop_all(servers: impl IntoIterator<Item = Server>) {
 }
 
 /// Adds a voter to `nodes` through the API, and returns the configuration with which it joins.
-async fn add_member(client: &Client, nodes: &[NodeEntry], dir: &Path) -> Config {
+async fn add_member(client: &Client, nodes: &[NodeAddresses], dir: &Path) -> Config {
     let mut new = entries(0, 1).remove(0);
     let peer_urls = vec![format!("http://{}", new.peer)];
     let add = MemberAddRequest { peer_urls, is_learner: false };
