@@ -342,14 +342,6 @@ pub fn optional_listen<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Sock
     text.map(|text| parse_listen(&text).map_err(D::Error::custom)).transpose()
 }
 
-/// Deserializes an address to [`Address::literal`].
-///
-/// # Errors
-/// The expected format.
-pub fn literal<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
-    Address::deserialize(from).map(|address| address.literal())
-}
-
 /// Parses the address of a server for a command-line tool. Of several addresses of a name, returns
 /// the first that accepts a connection.
 ///
