@@ -71,7 +71,7 @@ impl Machine {
     /// Restarts the timers of the leases granted or renewed since the last call. A timer starts
     /// after its command was applied, so no lease expires early.
     fn update_timers(&mut self, now: Instant) {
-        let touched = self.store.take_signs();
+        let touched = self.store.take_touched_leases();
         let leases = self.store.leases();
         if !std::mem::replace(&mut self.has_timers, true) {
             leases.iter().for_each(|(id, lease)| self.lease_timers.start(*id, Some(lease), now));
@@ -216,7 +216,10 @@ mod tests {
         assert_eq!(machine.time_left(7, at(4)), Some(SECOND));
         apply(&mut machine, What::Renew(7), at(6));
         assert_eq!(machine.overdue(at(10), term), []);
-        assert_eq!(machine.overdue(at(11), term), [Expiry { id: 7, renewals: 1, heard: 0 }]);
+        assert_eq!(
+            machine.overdue(at(11), term),
+            [Expiry { id: 7, renewals: 1, renewal_index: 0 }]
+        );
         // A lease that reuses the ID has its own timer.
         apply(&mut machine, What::Revoke(7), at(12));
         apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 5 }), at(12));
@@ -246,7 +249,11 @@ mod tests {
         apply(&mut machine, What::Grant(LeaseTerms { id: 7, ttl: 60 }), now);
         apply(&mut machine, What::Renew(7), now);
         for (renewals, offered, kept) in [(0, 10, 60), (1, 47, 47), (1, 50, 47), (1, 0, 2)] {
-            machine.adopt_timer(&Expiry { id: 7, renewals, heard: 0 }, offered * SECOND, now);
+            machine.adopt_timer(
+                &Expiry { id: 7, renewals, renewal_index: 0 },
+                offered * SECOND,
+                now,
+            );
             assert_eq!(machine.time_left(7, now), Some(kept * SECOND));
         }
     }

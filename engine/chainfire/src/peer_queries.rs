@@ -58,9 +58,8 @@ struct Answer {
     /// Absent if authentication is disabled here, but this member may be behind.
     #[prost(bool, optional, tag = "4")]
     auth_enabled: Option<bool>,
-    /// Absent in the answers of release 0.1.1 and earlier.
-    #[prost(message, optional, tag = "5")]
-    auth_version: Option<AuthVersion>,
+    #[prost(message, required, tag = "5")]
+    auth_version: AuthVersion,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -122,7 +121,7 @@ pub(crate) fn answer(machine: &mut Machine, query: &[u8]) -> Vec<u8> {
     // The timers are synchronized after a linearizable read.
     let is_known = auth.is_enabled() || machine.timers_synced.is_some();
     let auth_enabled = is_known.then_some(auth.is_enabled());
-    let auth_version = Some(AuthVersion::of(auth));
+    let auth_version = AuthVersion::of(auth);
     Answer { timers: timers.collect(), hash, auth_digest, auth_enabled, auth_version }
         .encode_to_vec()
 }
@@ -162,7 +161,7 @@ pub(crate) async fn leader_auth_enabled(node: &RaftNode<Machine>) -> Option<bool
     ask(node, node.status().leader?, Query::default()).await?.auth_enabled
 }
 
-/// A peer is disconnected, or does not understand queries.
+/// A peer is disconnected, or its answer is malformed.
 pub(crate) struct Unreachable;
 
 /// Returns the log index of a peer's users and roles, if it reports a change that `own` lacks.
@@ -176,7 +175,8 @@ pub(crate) async fn missing_auth_index(
         let query = node.query(peer, Query::default().encode_to_vec());
         if let Ok(data) = timeout(RESEND_INTERVAL, query).await {
             let answer = data.and_then(|data| Answer::decode(data).ok()).ok_or(Unreachable)?;
-            return Ok(answer.auth_version.filter(|it| it.supersedes(own)).map(|it| it.index));
+            let theirs = answer.auth_version;
+            return Ok(theirs.supersedes(own).then_some(theirs.index));
         }
     }
 }
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn the_auth_version_has_a_fixed_format_and_a_login_supersedes_nothing() {
         let version = |index, revision| AuthVersion { index, revision };
-        let answer = Answer { auth_version: Some(version(9, 3)), ..Answer::default() };
+        let answer = Answer { auth_version: version(9, 3), ..Answer::default() };
         assert_eq!(answer.encode_to_vec(), [0x2a, 4, 8, 9, 16, 3]);
         let others = [version(8, 2), version(8, 3), version(10, 4)];
         assert_eq!(others.map(|other| version(9, 3).supersedes(other)), [true, false, false]);

@@ -55,27 +55,27 @@ pub struct MemberRemoveResponse {
 
 /// Changes a member's peer URLs.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MemberUpdateRequest {
+pub(crate) struct MemberUpdateRequest {
     #[prost(uint64, tag = "1")]
-    pub id: u64,
+    pub(crate) id: u64,
     #[prost(string, repeated, tag = "2")]
-    pub peer_urls: Vec<String>,
+    pub(crate) peer_urls: Vec<String>,
 }
 
 /// The member list after the update.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MemberUpdateResponse {
+pub(crate) struct MemberUpdateResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    pub members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
 }
 
 /// Lists the members.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MemberListRequest {
+pub(crate) struct MemberListRequest {
     #[prost(bool, tag = "1")]
-    pub linearizable: bool,
+    pub(crate) linearizable: bool,
 }
 
 /// The member list.
@@ -89,16 +89,16 @@ pub struct MemberListResponse {
 
 /// Promotes a learner to voter.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MemberPromoteRequest {
+pub(crate) struct MemberPromoteRequest {
     #[prost(uint64, tag = "1")]
-    pub id: u64,
+    pub(crate) id: u64,
 }
 
 /// The member list after the promotion.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MemberPromoteResponse {
+pub(crate) struct MemberPromoteResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    pub members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
 }

@@ -84,20 +84,20 @@ pub struct LeaseTimeToLiveResponse {
 
 /// Lists all leases.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LeaseLeasesRequest {}
+pub(crate) struct LeaseLeasesRequest {}
 
 /// An entry of the lease list.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LeaseStatus {
+pub(crate) struct LeaseStatus {
     #[prost(int64, tag = "1")]
-    pub id: i64,
+    pub(crate) id: i64,
 }
 
 /// The lease list.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LeaseLeasesResponse {
+pub(crate) struct LeaseLeasesResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    pub leases: Vec<LeaseStatus>,
+    pub(crate) leases: Vec<LeaseStatus>,
 }

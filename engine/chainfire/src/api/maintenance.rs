@@ -6,84 +6,84 @@ use super::kv::ResponseHeader;
 
 /// Queries a member's status.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StatusRequest {}
+pub(crate) struct StatusRequest {}
 
 /// A member's version, store size and Raft state.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StatusResponse {
+pub(crate) struct StatusResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    pub version: String,
+    pub(crate) version: String,
     #[prost(int64, tag = "3")]
-    pub db_size: i64,
+    pub(crate) db_size: i64,
     #[prost(uint64, tag = "4")]
-    pub leader: u64,
+    pub(crate) leader: u64,
     #[prost(uint64, tag = "5")]
-    pub raft_index: u64,
+    pub(crate) raft_index: u64,
     #[prost(uint64, tag = "6")]
-    pub raft_term: u64,
+    pub(crate) raft_term: u64,
     #[prost(uint64, tag = "7")]
-    pub raft_applied_index: u64,
+    pub(crate) raft_applied_index: u64,
     #[prost(string, repeated, tag = "8")]
-    pub errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
     #[prost(int64, tag = "9")]
-    pub db_size_in_use: i64,
+    pub(crate) db_size_in_use: i64,
     #[prost(bool, tag = "10")]
-    pub is_learner: bool,
+    pub(crate) is_learner: bool,
 }
 
 /// Lists alarms. Activation is rejected, and deactivation has no effect.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct AlarmRequest {
+pub(crate) struct AlarmRequest {
     #[prost(enumeration = "AlarmAction", tag = "1")]
-    pub action: i32,
+    pub(crate) action: i32,
     #[prost(uint64, tag = "2")]
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     #[prost(enumeration = "AlarmType", tag = "3")]
-    pub alarm: i32,
+    pub(crate) alarm: i32,
 }
 
 /// An alarm raised by a member.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct AlarmMember {
+pub(crate) struct AlarmMember {
     #[prost(uint64, tag = "1")]
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     #[prost(enumeration = "AlarmType", tag = "2")]
-    pub alarm: i32,
+    pub(crate) alarm: i32,
 }
 
 /// The responding member's active alarms.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct AlarmResponse {
+pub(crate) struct AlarmResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    pub alarms: Vec<AlarmMember>,
+    pub(crate) alarms: Vec<AlarmMember>,
 }
 
 /// Requests defragmentation, which is a no-op: the server defragments its memory by itself.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct DefragmentRequest {}
+pub(crate) struct DefragmentRequest {}
 
 /// Confirms a defragmentation request.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct DefragmentResponse {
+pub(crate) struct DefragmentResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
 }
 
 /// Requests a checksum of all keys at the current revision.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct HashRequest {}
+pub(crate) struct HashRequest {}
 
 /// The checksum at the current revision.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct HashResponse {
+pub(crate) struct HashResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     #[prost(uint32, tag = "2")]
-    pub hash: u32,
+    pub(crate) hash: u32,
 }
 
 /// Requests a checksum of all keys at a revision.
@@ -108,7 +108,7 @@ pub struct HashKvResponse {
 
 /// Requests a backup of the store.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct SnapshotRequest {}
+pub(crate) struct SnapshotRequest {}
 
 /// One chunk of a backup.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -130,15 +130,15 @@ pub struct MoveLeaderRequest {
 
 /// Confirms a leadership transfer.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct MoveLeaderResponse {
+pub(crate) struct MoveLeaderResponse {
     #[prost(message, optional, tag = "1")]
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
 }
 
 /// The type of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum AlarmType {
+pub(crate) enum AlarmType {
     None = 0,
     NoSpace = 1,
     Corrupt = 2,
@@ -147,7 +147,7 @@ pub enum AlarmType {
 /// The action of an [`AlarmRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum AlarmAction {
+pub(crate) enum AlarmAction {
     Get = 0,
     Activate = 1,
     Deactivate = 2,

@@ -2,7 +2,8 @@
 //! `etcdserverpb` and `mvccpb` packages. Unknown fields are skipped. See etcd's API reference for
 //! the meaning of each field.
 //!
-//! The store uses these types directly.
+//! The store uses these types directly. Most messages with which `etcdctl` administers a cluster
+//! are private.
 
 #![expect(missing_docs, reason = "the fields are etcd's, and documented there")]
 

@@ -114,14 +114,14 @@ mod tests {
 
     #[derive(Clone, Copy, PartialEq)]
     enum Plant {
-        OldReleaseNotCounted,
+        EmptyAnswerNotCounted,
         LateAnswerDropped,
         SilentPeerAwaitedAgain,
         ValidFromAnswer,
         LeaderNotAwaited,
     }
 
-    /// Member 0 applies nothing, and member 2 runs release 0.1.1. The leader, member 1, applies a
+    /// Member 0 applies nothing, and member 2 reports no change. The leader, member 1, applies a
     /// revocation in every step, whose number is the log index. The others are 100 steps behind.
     fn run(seed: u8, plant: Option<Plant>) -> Result<(), &'static str> {
         let mut rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]);
@@ -155,7 +155,7 @@ mod tests {
                     reported = reported.max(index.unwrap_or(0));
                 }
                 let is_dropped = is_late && has(Plant::LateAnswerDropped)
-                    || index.is_none() && has(Plant::OldReleaseNotCounted);
+                    || index.is_none() && has(Plant::EmptyAnswerNotCounted);
                 comparison.finish(id, &(is_answered && !is_dropped).then_some(index).ok_or(()));
             }
             if comparison.required() != reported {
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn planted_bugs_are_found() {
         for (plant, error) in [
-            (Plant::OldReleaseNotCounted, "a read waits needlessly"),
+            (Plant::EmptyAnswerNotCounted, "a read waits needlessly"),
             (Plant::LateAnswerDropped, "an answer is ignored"),
             (Plant::SilentPeerAwaitedAgain, "a read waits needlessly"),
             (Plant::ValidFromAnswer, "a read may miss a revocation"),

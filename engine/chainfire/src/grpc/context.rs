@@ -170,7 +170,7 @@ impl Context {
             self.read_as_caller(false, |_, _| Ok(())).await?;
         }
         if !is_enabled || !is_user {
-            // Every version reads a bare command. It is rejected if authentication is enabled.
+            // A bare command names no caller, so it is rejected if authentication is enabled.
             match (self.propose(command.encode_to_vec()).await?, &self.caller) {
                 (Err(Rejection::Auth(_)), _) if is_user => {}
                 (Err(Rejection::Auth(_)), Caller::InvalidToken) => {

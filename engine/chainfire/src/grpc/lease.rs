@@ -126,7 +126,7 @@ pub(super) async fn keep_alive(
 async fn renew(context: Context, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     context.touch_token();
     let (revision, ttl) = match write_renewal(&context, id).await {
-        Ok(Reply::Done(revision, ttl)) => (revision, ttl),
+        Ok(Reply::Renewed { revision, ttl }) => (revision, ttl),
         // A TTL of 0 tells the client that the lease no longer exists.
         Err(GrpcError(_, text)) if text == StoreError::LeaseNotFound.to_string() => {
             let revision = context.node.local(|machine| machine.store.revision()).await;

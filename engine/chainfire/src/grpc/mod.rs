@@ -182,7 +182,7 @@ impl Shared {
     /// Returns the header for a `Reply::Done`.
     fn header_of(&self, reply: &Reply) -> Result<Option<ResponseHeader>, GrpcError> {
         match reply {
-            Reply::Done(revision, _) => Ok(self.header_at(*revision)),
+            Reply::Done(revision) => Ok(self.header_at(*revision)),
             _ => Err(unexpected()),
         }
     }

@@ -190,7 +190,7 @@ impl<M: StateMachine> Host<M> {
             recover(&config, options.on_wal_corruption, &mut identity, &incarnations, &*make)?;
         let mut files = StateFiles::new(&config.data);
         let started = incarnations.update(&mut files, Wait::UntilDurable, |file| {
-            // A directory of the release lists no incarnation, but may be an old copy too.
+            // A directory of an early release lists no incarnation, but may be an old copy too.
             if let Some(previous) = previous.filter(|_| !file.has_run()) {
                 file.record_start(previous);
             }

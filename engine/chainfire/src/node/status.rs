@@ -23,9 +23,8 @@ pub struct NodeStatus {
     pub applied: Index,
     /// The newest configuration in the log, which may not be committed yet.
     pub members: ConfState,
-    /// The newest ChainFire command version that all members are known to support. It gates new
-    /// features during a rolling upgrade. A member that is down counts with its last known
-    /// version, or as 0 if no node has met it.
+    /// The newest ChainFire command version that all members are known to support. A member that
+    /// is down counts with its last known version, or as 0 if no node has met it.
     pub command_version: u8,
     /// Whether the node has stopped, or its replica has failed permanently.
     pub stopped: bool,

@@ -10,7 +10,8 @@ use super::auth::{AuthChange, AuthError, Caller, Identity};
 use super::command::What;
 use super::{Command, Reply, Store, StoreError};
 
-/// A superset of [`Command`]. Earlier versions find no operation in a request, and stop.
+/// A superset of [`Command`]. A release without authentication finds no operation in a request,
+/// and stops instead of applying it unchecked.
 #[derive(Clone, PartialEq, Message)]
 struct Entry {
     #[prost(oneof = "What", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
@@ -66,7 +67,7 @@ impl Store {
         let caller = identity.map(Arc::new).map_or(Caller::Anonymous, Caller::User);
         if let Some(change) = change {
             self.auth.apply(at.0, &caller, change)?;
-            return Ok(Reply::Done(self.revision(), 0));
+            return Ok(Reply::Done(self.revision()));
         }
         let what = what.or_else(|| command?.what).ok_or(StoreError::Unknown)?;
         self.permit(&caller, &what)?;

@@ -13,16 +13,16 @@ pub(crate) const TTL_MAX: i64 = 9_000_000_000;
 
 /// A lease. Its keys are deleted when it expires or is revoked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// The granted TTL, in seconds.
-    pub ttl: i64,
+    pub(crate) ttl: i64,
     /// The number of renewals.
-    pub renewals: u64,
+    pub(crate) renewals: u64,
     /// Log index of the grant or last renewal, which distinguishes leases that reuse an ID. Zero if
-    /// unknown, as for leases granted by older versions.
-    pub heard: u64,
+    /// unknown, as for leases in the snapshots of early releases.
+    pub(crate) renewal_index: u64,
     /// The attached keys.
-    pub keys: BTreeSet<Bytes>,
+    pub(crate) keys: BTreeSet<Bytes>,
 }
 
 /// All leases.
@@ -37,39 +37,40 @@ pub(super) struct Leases {
 impl Lease {
     /// Returns an expiry command that is void if a renewal commits first.
     pub(crate) fn expiry(&self, id: i64) -> Expiry {
-        Expiry { id, renewals: self.renewals, heard: self.heard }
+        Expiry { id, renewals: self.renewals, renewal_index: self.renewal_index }
     }
 
     /// Returns whether `expiry` refers to this lease and no renewal has intervened.
     pub(super) fn ends_by(&self, expiry: &Expiry) -> bool {
-        let same = self.heard == expiry.heard || self.heard == 0 || expiry.heard == 0;
+        let same = self.renewal_index == expiry.renewal_index
+            || self.renewal_index == 0
+            || expiry.renewal_index == 0;
         self.renewals == expiry.renewals && same
-    }
-
-    /// Returns the log index of the grant or last renewal, or zero if it is unknown.
-    #[must_use]
-    pub fn renewal_index(&self) -> u64 {
-        self.heard
     }
 }
 
 impl Leases {
-    pub(super) fn grant(&mut self, id: i64, ttl: i64, heard: u64) -> Result<(), StoreError> {
+    pub(super) fn grant(
+        &mut self,
+        id: i64,
+        ttl: i64,
+        renewal_index: u64,
+    ) -> Result<(), StoreError> {
         if ttl > TTL_MAX {
             return Err(StoreError::LeaseTtlTooLarge);
         }
         if self.all.contains_key(&id) {
             return Err(StoreError::LeaseExists);
         }
-        self.all.insert(id, Lease { ttl, heard, ..Lease::default() });
+        self.all.insert(id, Lease { ttl, renewal_index, ..Lease::default() });
         self.touched.insert(id);
         Ok(())
     }
 
-    pub(super) fn renew(&mut self, id: i64, heard: u64) -> Result<i64, StoreError> {
+    pub(super) fn renew(&mut self, id: i64, renewal_index: u64) -> Result<i64, StoreError> {
         let lease = self.all.get_mut(&id).ok_or(StoreError::LeaseNotFound)?;
         lease.renewals += 1;
-        lease.heard = heard;
+        lease.renewal_index = renewal_index;
         self.touched.insert(id);
         Ok(lease.ttl)
     }

@@ -27,7 +27,7 @@ pub(crate) use entry::Rejection;
 pub use error::StoreError;
 use keys::Keys;
 pub(crate) use keys::is_within;
-pub use lease::Lease;
+pub(crate) use lease::Lease;
 use lease::Leases;
 pub(crate) use range::RangeScan;
 use snapshot::SnapshotCursor;
@@ -94,14 +94,6 @@ pub struct Command {
     pub what: Option<command::What>,
 }
 
-impl Command {
-    /// Returns the operation, or `None` if this version does not know it.
-    #[must_use]
-    pub fn operation(&self) -> Option<&command::What> {
-        self.what.as_ref()
-    }
-}
-
 /// The parameters of a lease grant.
 #[derive(Clone, PartialEq, Message)]
 pub struct LeaseTerms {
@@ -119,20 +111,13 @@ pub struct Expiry {
     /// The lease ID.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// [`Lease::renewals`] at the deadline.
+    /// The number of renewals at the deadline.
     #[prost(uint64, tag = "2")]
     pub renewals: u64,
-    /// [`Lease::heard`] at the deadline, or zero for compatibility with older versions.
+    /// The log index of the grant or last renewal at the deadline, or zero if it is unknown, as in
+    /// the stored entries of early releases.
     #[prost(uint64, tag = "3")]
-    pub heard: u64,
-}
-
-impl Expiry {
-    /// Returns the [`Lease::renewal_index`] at the deadline, or zero if it is unknown.
-    #[must_use]
-    pub fn renewal_index(&self) -> u64 {
-        self.heard
-    }
+    pub renewal_index: u64,
 }
 
 /// The result of a command.
@@ -144,9 +129,15 @@ pub enum Reply {
     Delete(DeleteRangeResponse),
     /// The result of a transaction.
     Txn(TxnResponse),
-    /// The result of any other command: the store's revision, then the TTL in seconds for a renewal
-    /// and 0 otherwise.
-    Done(i64, i64),
+    /// The result of a renewal.
+    Renewed {
+        /// The store's revision.
+        revision: i64,
+        /// The lease's TTL, in seconds.
+        ttl: i64,
+    },
+    /// The result of any other command: the store's revision.
+    Done(i64),
 }
 
 /// The replicated, in-memory metadata store.
@@ -179,7 +170,6 @@ impl Store {
 
     fn execute(&mut self, at: Index, what: command::What) -> Result<Reply, StoreError> {
         use command::What;
-        let mut seconds = 0;
         match what {
             What::Put(put) => {
                 self.check_put(&put)?;
@@ -195,7 +185,10 @@ impl Store {
             }
             What::Compact(CompactionRequest { revision, .. }) => self.keys.compact(revision)?,
             What::Grant(LeaseTerms { id, ttl }) => self.leases.grant(id, ttl, at.0)?,
-            What::Renew(id) => seconds = self.leases.renew(id, at.0)?,
+            What::Renew(id) => {
+                let ttl = self.leases.renew(id, at.0)?;
+                return Ok(Reply::Renewed { revision: self.keys.revision, ttl });
+            }
             What::Revoke(id) => self.end_lease(id)?,
             What::Expire(expiry) => {
                 if self.leases.all.get(&expiry.id).is_some_and(|lease| lease.ends_by(&expiry)) {
@@ -207,7 +200,7 @@ impl Store {
                 self.members.remove(&id).ok_or(StoreError::MemberNotFound)?;
             }
         }
-        Ok(Reply::Done(self.keys.revision, seconds))
+        Ok(Reply::Done(self.keys.revision))
     }
 
     /// Runs `change`, giving all of its writes the next revision.
@@ -251,14 +244,14 @@ impl Store {
     ///
     /// Compaction only hides history. Each member sweeps it later, once its watchers have had time
     /// to receive the events.
-    pub fn sweep(&mut self, revision: i64, changes_max: usize) -> bool {
+    pub(crate) fn sweep(&mut self, revision: i64, changes_max: usize) -> bool {
         let is_needed = self.cursor.is_some() || Arc::strong_count(&self.pins) > 1;
         !is_needed && self.keys.sweep(revision, changes_max)
     }
 
     /// Returns the revision before which history may have been freed.
     #[must_use]
-    pub const fn swept(&self) -> i64 {
+    pub(crate) const fn swept(&self) -> i64 {
         self.keys.swept
     }
 
@@ -289,19 +282,13 @@ impl Store {
 
     /// Returns all leases by ID.
     #[must_use]
-    pub const fn leases(&self) -> &BTreeMap<i64, Lease> {
+    pub(crate) const fn leases(&self) -> &BTreeMap<i64, Lease> {
         &self.leases.all
     }
 
     /// Returns the IDs of the leases granted, renewed or removed since the last call.
-    pub fn take_signs(&mut self) -> BTreeSet<i64> {
+    pub(crate) fn take_touched_leases(&mut self) -> BTreeSet<i64> {
         std::mem::take(&mut self.leases.touched)
-    }
-
-    /// Returns whether the next [`Store::take_signs`] will include this lease.
-    #[must_use]
-    pub fn has_sign(&self, id: i64) -> bool {
-        self.leases.touched.contains(&id)
     }
 
     /// Returns the member records by ID. They may include former members.
@@ -323,7 +310,7 @@ impl Store {
     /// Advances a [`Store::hash`] computation by about `bytes_max` bytes. Start with
     /// `Hashed::default()` and repeat until [`Hashed::next`] is `None`.
     #[must_use]
-    pub fn hash_part(&self, revision: i64, before: Hashed, bytes_max: usize) -> Hashed {
+    pub(crate) fn hash_part(&self, revision: i64, before: Hashed, bytes_max: usize) -> Hashed {
         let Hashed { mut hash, next } = before;
         let (mut bytes, mut rest) = (0, None);
         let mut add = |part: &[u8]| {
@@ -349,11 +336,11 @@ impl Store {
 
 /// The progress of [`Store::hash_part`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hashed {
+pub(crate) struct Hashed {
     /// The checksum so far.
-    pub hash: u32,
+    pub(crate) hash: u32,
     /// The key to resume from, or `None` when done.
-    pub next: Option<Bytes>,
+    pub(crate) next: Option<Bytes>,
 }
 
 impl Default for Hashed {

@@ -56,7 +56,7 @@ struct LeaseRecord {
     #[prost(uint64, tag = "3")]
     renewals: u64,
     #[prost(uint64, tag = "4")]
-    heard: u64,
+    renewal_index: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -88,7 +88,7 @@ impl Store {
             id: *id,
             ttl: lease.ttl,
             renewals: lease.renewals,
-            heard: lease.heard,
+            renewal_index: lease.renewal_index,
         };
         let revision = self.keys.revision;
         let head = Chunk {
@@ -155,8 +155,8 @@ impl Store {
         if piece.revision > 0 {
             (self.keys.revision, self.keys.compacted) = (piece.revision, piece.compacted);
         }
-        for LeaseRecord { id, ttl, renewals, heard } in piece.leases {
-            self.leases.all.insert(id, Lease { ttl, renewals, heard, ..Lease::default() });
+        for LeaseRecord { id, ttl, renewals, renewal_index } in piece.leases {
+            self.leases.all.insert(id, Lease { ttl, renewals, renewal_index, ..Lease::default() });
         }
         self.members.extend(piece.members.into_iter().map(|member| (member.id, member)));
         for KeyRecord { key, changes } in piece.keys {

@@ -408,13 +408,13 @@ fn conditions_hold_as_they_do_in_etcd() {
 }
 
 #[test]
-fn a_lease_that_was_heard_of_in_time_does_not_expire() {
+fn a_lease_that_was_renewed_in_time_does_not_expire() {
     let mut store = Store::default();
     let grant = || What::Grant(LeaseTerms { id: 7, ttl: 5 });
-    let expire = |renewals, heard| What::Expire(Expiry { id: 7, renewals, heard });
+    let expire = |renewals, renewal_index| What::Expire(Expiry { id: 7, renewals, renewal_index });
     apply_at(&mut store, 1, grant()).unwrap();
     apply_at(&mut store, 2, What::Put(put(&"a".into(), &"1".into(), 7))).unwrap();
-    assert_eq!(apply_at(&mut store, 3, What::Renew(7)), Ok(Reply::Done(2, 5)));
+    assert_eq!(apply_at(&mut store, 3, What::Renew(7)), Ok(Reply::Renewed { revision: 2, ttl: 5 }));
     apply_at(&mut store, 4, expire(0, 1)).unwrap();
     assert_eq!(store.leases().len(), 1);
     // A lease that has since been granted with the same ID is a different lease.
@@ -425,7 +425,7 @@ fn a_lease_that_was_heard_of_in_time_does_not_expire() {
     apply_at(&mut store, 9, expire(0, 6)).unwrap();
     assert!(store.leases().is_empty() && store.revision() == 5);
     assert_eq!(apply_at(&mut store, 10, What::Renew(7)), Err(StoreError::LeaseNotFound));
-    // The form of the command that earlier versions write.
+    // The form of the command in the logs of early releases.
     apply_at(&mut store, 11, grant()).unwrap();
     apply_at(&mut store, 12, expire(0, 0)).unwrap();
     assert!(store.leases().is_empty());

@@ -274,7 +274,7 @@ impl Auth {
         self.changes += u64::from(self.change(index, change)?);
         self.index = index;
         if self.is_empty() {
-            // Snapshots return to the format that every version reads.
+            // Snapshots then have no chunk of users and roles again.
             *self = Self::default();
         }
         Ok(())
