@@ -18,13 +18,6 @@ impl<S: Storage> MultiRaft<S> {
         self.update(group, RaftCore::has_withheld_vote, RaftCore::release_votes);
     }
 
-    /// Calls [`RaftCore::honour_leader_leases`] on the local replica of `group`, if there is one.
-    pub fn honour_leader_leases(&mut self, group: GroupId, is_enabled: bool) {
-        if let Some(core) = self.running_mut(group) {
-            core.honour_leader_leases(is_enabled);
-        }
-    }
-
     /// Calls [`RaftCore::add_lease_holder`] on the local replica of `group`, if there is one.
     pub fn add_lease_holder(&mut self, group: GroupId, node: NodeId) -> Option<Index> {
         self.running_mut(group)?.add_lease_holder(node)
