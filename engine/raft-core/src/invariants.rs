@@ -49,8 +49,7 @@ impl<S: Storage> RaftCore<S> {
         if leads || self.role == Role::Candidate {
             assert!(self.vote == Some(self.config.id), "a candidate votes for itself");
         }
-        // `honour_leader_leases` may be called during a campaign, when no lease depends on it.
-        if self.role == Role::PreCandidate && self.config.lease_ticks > 0 {
+        if self.role == Role::PreCandidate {
             assert!(
                 !self.is_lease_bound(),
                 "campaigning while a lease may be active (thesis 6.4.1)"

@@ -96,7 +96,6 @@ impl<S: Storage> RaftCore<S> {
     /// regardless of later terms or leaders. A restarted replica does not know its last leader
     /// contact, so it is bound for a full election timeout.
     pub(crate) fn is_lease_bound(&self) -> bool {
-        let may_have_lease = self.config.lease_ticks > 0 || self.vote_rules.honours_leader_leases();
-        may_have_lease && self.timers.now() < self.lease_bound_until
+        self.config.lease_ticks > 0 && self.timers.now() < self.lease_bound_until
     }
 }

@@ -23,7 +23,6 @@ pub(crate) struct VoteRules {
     withholds_votes: bool,
     /// The vote of the current term has not been sent or counted.
     has_withheld_vote: bool,
-    honours_leader_leases: bool,
 }
 
 impl VoteRules {
@@ -35,10 +34,6 @@ impl VoteRules {
 
     pub(crate) fn enter_term(&mut self) {
         self.has_withheld_vote = false;
-    }
-
-    pub(crate) fn honours_leader_leases(self) -> bool {
-        self.honours_leader_leases
     }
 }
 
@@ -141,12 +136,6 @@ impl<S: Storage> RaftCore<S> {
     /// Whether the committed configuration has no other voter, so that no holder can exist.
     pub(crate) fn is_sole_voter(&self) -> bool {
         self.conf.newest_index() <= self.log.commit && self.is_quorum(|_| false)
-    }
-
-    /// Sets whether this replica votes and campaigns as if [`crate::Config::lease_ticks`] were set.
-    /// Enable it while another member may use that setting.
-    pub fn honour_leader_leases(&mut self, is_enabled: bool) {
-        self.vote_rules.honours_leader_leases = is_enabled;
     }
 
     /// Makes this leader commit only entries that `node` has received, until its term ends or

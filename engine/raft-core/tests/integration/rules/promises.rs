@@ -5,8 +5,8 @@ use raft_core::{Bytes, ConfChange, ConfStep, Index, NodeId, ReadId, ReadOutcome,
 use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{
-    Solo, accepted, append, append_entries, ask_pre_vote, ask_transfer_vote, ask_vote, conf_entry,
-    config, heartbeat, joint, members, pre_vote, timeout_now, vote,
+    Solo, accepted, append, append_entries, ask_transfer_vote, ask_vote, conf_entry, config,
+    heartbeat, joint, members, timeout_now, vote,
 };
 
 const HOLDER: NodeId = NodeId(3);
@@ -98,18 +98,6 @@ fn a_sole_voter_needs_no_release_and_no_promise() {
     s.core.withhold_votes();
     s.elect();
     assert_eq!(read_index(&s, 0, &[]), Some(1));
-}
-
-#[test]
-fn a_starting_replica_can_honour_the_lease_of_an_unknown_leader() {
-    for honours in [false, true] {
-        let mut s = Solo::new(&[1, 2, 3]);
-        s.step(2, heartbeat(1, 0, 1));
-        let mut s = s.restart();
-        s.core.honour_leader_leases(honours);
-        s.step(3, ask_pre_vote(2, id(0, 0)));
-        assert_eq!(s.take(), [(3, pre_vote(1, 2, !honours))]);
-    }
 }
 
 #[test]
