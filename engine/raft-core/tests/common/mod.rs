@@ -6,6 +6,7 @@ pub(crate) mod admin;
 pub(crate) mod cluster;
 pub(crate) mod disk;
 pub(crate) mod heal;
+pub(crate) mod lockstep;
 pub(crate) mod oracle;
 pub(crate) mod random;
 pub(crate) mod solo;

@@ -2,8 +2,6 @@
 //!
 //! The tests of `multi_raft::simple` add snapshots and random faults.
 
-use std::collections::VecDeque;
-
 use raft_core::simple::{
     Applied, Config, EntryKind, HardState, LogEntry, Message, NodeId, RaftCore, Ready, Role,
     Snapshot, Storage,
@@ -11,6 +9,7 @@ use raft_core::simple::{
 use raft_core::{ConfChange, ConfStep, Fault, Index, ProposeError, ReadId, ReadOutcome, Term};
 
 use crate::common::id;
+use crate::common::lockstep::{Member, deliver, run};
 use crate::common::solo::{accepted, append, ask_vote, heartbeat, members, vote};
 
 #[derive(Clone, Default)]
@@ -49,8 +48,24 @@ impl Node {
         let raft = RaftCore::new(Config::new(NodeId(id)), (1..=voters).map(NodeId), storage);
         Self { raft: raft.unwrap(), commands: Vec::new(), applied: 0 }
     }
+}
 
-    /// Persists, applies and advances. Returns the messages to send.
+impl Member for Node {
+    type Message = Message;
+    type Ready = Ready;
+
+    fn tick(&mut self) -> Ready {
+        self.raft.tick()
+    }
+
+    fn step(&mut self, _: NodeId, message: Message) -> Ready {
+        self.raft.step(message)
+    }
+
+    fn role(&self) -> Role {
+        self.raft.role()
+    }
+
     fn handle(&mut self, ready: Ready) -> Vec<(NodeId, Message)> {
         let storage = self.raft.storage_mut();
         storage.hard_state = ready.hard_state.unwrap_or(storage.hard_state);
@@ -71,25 +86,6 @@ impl Node {
 
 fn cluster(size: u64) -> Vec<Node> {
     (1..=size).map(|id| Node::start(id, size, VecStorage::default())).collect()
-}
-
-/// Handles the output of node `at`, and all messages that follow from it.
-fn deliver(nodes: &mut [Node], at: usize, ready: Ready) {
-    let mut network = VecDeque::from(nodes[at].handle(ready));
-    while let Some((to, message)) = network.pop_front() {
-        let node = &mut nodes[to.0 as usize - 1];
-        let ready = node.raft.step(message);
-        network.extend(node.handle(ready));
-    }
-}
-
-/// Ticks for several election timeouts, and returns the leader.
-fn run(nodes: &mut [Node]) -> usize {
-    for at in (0..nodes.len()).cycle().take(500 * nodes.len()) {
-        let ready = nodes[at].raft.tick();
-        deliver(nodes, at, ready);
-    }
-    nodes.iter().position(|node| node.raft.role() == Role::Leader).unwrap()
 }
 
 fn sent_by(node: u64, body: raft_core::Message) -> Message {

@@ -1,11 +1,12 @@
 //! `SyncRaft` under the plain loop: tick, step or propose; persist; send; apply; advance.
 
-use std::collections::VecDeque;
-
 use raft_core::{
     Applied, Bytes, Config, EntryKind, Index, LogId, MemStorage, Message, NodeId, ProposeError,
     ReadId, ReadOutcome, Ready, Role, SnapshotMeta, Storage, SyncRaft,
 };
+
+use crate::common::FailureLabel;
+use crate::common::lockstep::{Member, deliver, run};
 
 const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -14,159 +15,153 @@ struct Node {
     commands: Vec<Bytes>,
     applied: Index,
     reads: Vec<(ReadId, ReadOutcome)>,
+    is_isolated: bool,
 }
 
 impl Node {
     fn start(id: NodeId, seed: u64, storage: MemStorage) -> Self {
         let timing = Config { election_timeout_ticks: 20, seed, ..Config::new(id) };
-        let raft = SyncRaft::new(Config { heartbeat_interval_ticks: 2, ..timing }, storage);
-        Self { raft: raft.unwrap(), commands: Vec::new(), applied: Index(0), reads: Vec::new() }
+        let raft =
+            SyncRaft::new(Config { heartbeat_interval_ticks: 2, ..timing }, storage).unwrap();
+        Self {
+            raft,
+            commands: Vec::new(),
+            applied: Index(0),
+            reads: Vec::new(),
+            is_isolated: false,
+        }
+    }
+
+    /// Starts again from the storage, connected to the others.
+    fn restart(&mut self) {
+        let Config { id, seed, .. } = *self.raft.core().config();
+        *self = Self::start(id, seed, self.raft.storage_mut().clone());
     }
 }
 
-struct Cluster {
-    nodes: [Node; 3],
-    network: VecDeque<(NodeId, NodeId, Message)>,
-    isolated: Option<usize>,
-    seed: u64,
-}
+impl Member for Node {
+    type Message = Message;
+    type Ready = Ready;
 
-impl Cluster {
-    fn new(seed: u64) -> Self {
-        let nodes = IDS.map(|id| Node::start(id, seed, MemStorage::new(IDS)));
-        Self { nodes, network: VecDeque::new(), isolated: None, seed }
+    fn tick(&mut self) -> Ready {
+        self.raft.tick()
     }
 
-    fn handle(&mut self, at: usize, ready: Ready) {
-        let node = &mut self.nodes[at];
-        node.raft.storage_mut().persist(&ready).unwrap();
-        self.network.extend(ready.messages.into_iter().map(|(to, m)| (IDS[at], to, m)));
+    fn step(&mut self, from: NodeId, message: Message) -> Ready {
+        self.raft.step(from, message).unwrap()
+    }
+
+    fn handle(&mut self, ready: Ready) -> Vec<(NodeId, Message)> {
+        self.raft.storage_mut().persist(&ready).unwrap();
         let commands = ready.committed_entries.iter().filter(|e| e.kind == EntryKind::Normal);
-        node.commands.extend(commands.map(|entry| entry.data.clone()));
-        node.applied = ready.committed_entries.last().map_or(node.applied, |e| e.id.index);
-        node.reads.extend(ready.reads);
-        node.raft.advance(Applied(node.applied));
+        self.commands.extend(commands.map(|entry| entry.data.clone()));
+        self.applied = ready.committed_entries.last().map_or(self.applied, |e| e.id.index);
+        self.reads.extend(ready.reads);
+        self.raft.advance(Applied(self.applied));
+        ready.messages
     }
 
-    fn deliver(&mut self) {
-        while let Some((from, to, message)) = self.network.pop_front() {
-            if self.isolated.is_none_or(|at| IDS[at] != from && IDS[at] != to) {
-                let at = to.0 as usize - 1;
-                let ready = self.nodes[at].raft.step(from, message).unwrap();
-                self.handle(at, ready);
-            }
-        }
+    fn role(&self) -> Role {
+        self.raft.core().role()
     }
 
-    /// Runs for many election timeouts without calling `poll`, and returns the leader.
-    fn run(&mut self) -> usize {
-        for at in (0..3).cycle().take(3 * 300) {
-            let ready = self.nodes[at].raft.tick();
-            self.handle(at, ready);
-            self.deliver();
-        }
-        let leaders: Vec<_> =
-            (0..3).filter(|at| self.nodes[*at].raft.core().role() == Role::Leader).collect();
-        assert_eq!(leaders.len(), 1, "seed {}", self.seed);
-        leaders[0]
+    fn is_isolated(&self) -> bool {
+        self.is_isolated
     }
+}
 
-    /// Runs until there is no output, without a tick.
-    fn poll(&mut self) {
-        while let Some((at, ready)) = (0..3).find_map(|at| Some((at, self.nodes[at].raft.poll()?)))
-        {
-            self.handle(at, ready);
-            self.deliver();
-        }
+fn cluster(seed: u64) -> [Node; 3] {
+    IDS.map(|id| Node::start(id, seed, MemStorage::new(IDS)))
+}
+
+/// Runs until there is no output, without a tick.
+fn poll(nodes: &mut [Node]) {
+    while let Some((at, ready)) = (0..3).find_map(|at| Some((at, nodes[at].raft.poll()?))) {
+        deliver(nodes, at, ready);
     }
+}
 
-    fn propose(&mut self, at: usize, command: &'static str) -> LogId {
-        let (id, ready) = self.nodes[at].raft.propose(command.into()).unwrap();
-        self.handle(at, ready);
-        self.deliver();
-        id
-    }
+fn propose(nodes: &mut [Node], at: usize, command: &'static str) -> LogId {
+    let (id, ready) = nodes[at].raft.propose(command.into()).unwrap();
+    deliver(nodes, at, ready);
+    id
+}
 
-    fn restart(&mut self, at: usize) {
-        self.nodes[at] = Node::start(IDS[at], self.seed, self.nodes[at].raft.storage_mut().clone());
-    }
-
-    #[track_caller]
-    fn assert_applied(&self, commands: &[&str]) {
-        for node in &self.nodes {
-            assert_eq!(node.commands, commands, "seed {}", self.seed);
-        }
+#[track_caller]
+fn assert_applied(nodes: &[Node], commands: &[&str]) {
+    for node in nodes {
+        assert_eq!(node.commands, commands);
     }
 }
 
 #[test]
 fn three_nodes_elect_replicate_and_restart_from_storage() {
     for seed in 0..10 {
-        let mut cluster = Cluster::new(seed);
-        let leader = cluster.run();
-        let first = cluster.propose(leader, "a");
-        cluster.run();
-        cluster.assert_applied(&["a"]);
+        let _label = FailureLabel(format!("seed {seed}"));
+        let mut nodes = cluster(seed);
+        let leader = run(&mut nodes);
+        let first = propose(&mut nodes, leader, "a");
+        run(&mut nodes);
+        assert_applied(&nodes, &["a"]);
 
         // "b" is stored everywhere, but nobody knows yet that it is committed.
-        cluster.propose(leader, "b");
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.assert_applied(&[]);
-        let leader = cluster.run();
-        assert!(cluster.propose(leader, "c").term > first.term);
-        cluster.run();
-        cluster.assert_applied(&["a", "b", "c"]);
+        propose(&mut nodes, leader, "b");
+        nodes.iter_mut().for_each(Node::restart);
+        assert_applied(&nodes, &[]);
+        let leader = run(&mut nodes);
+        assert!(propose(&mut nodes, leader, "c").term > first.term);
+        run(&mut nodes);
+        assert_applied(&nodes, &["a", "b", "c"]);
     }
 }
 
 #[test]
 fn a_restarted_leader_loses_its_uncommitted_entry() {
-    let mut cluster = Cluster::new(0);
-    let old = cluster.run();
-    cluster.isolated = Some(old);
-    cluster.propose(old, "lost");
-    let new = cluster.run();
-    cluster.propose(new, "kept");
-    cluster.restart(old);
-    cluster.isolated = None;
-    cluster.run();
-    cluster.assert_applied(&["kept"]);
-    let logs = cluster.nodes.each_ref().map(|node| node.raft.core().storage().log());
+    let mut nodes = cluster(0);
+    let old = run(&mut nodes);
+    nodes[old].is_isolated = true;
+    propose(&mut nodes, old, "lost");
+    let new = run(&mut nodes);
+    propose(&mut nodes, new, "kept");
+    nodes[old].restart();
+    run(&mut nodes);
+    assert_applied(&nodes, &["kept"]);
+    let logs = nodes.each_ref().map(|node| node.raft.core().storage().log());
     assert_eq!(logs[old], logs[new]);
 }
 
 #[test]
 fn a_lagging_follower_installs_a_snapshot_and_restarts_from_it() {
-    let mut cluster = Cluster::new(0);
-    let leader = cluster.run();
+    let mut nodes = cluster(0);
+    let leader = run(&mut nodes);
     let follower = (leader + 1) % 3;
-    cluster.isolated = Some(follower);
-    let last = cluster.propose(leader, "compacted");
-    cluster.run();
-    let raft = &mut cluster.nodes[leader].raft;
+    nodes[follower].is_isolated = true;
+    let last = propose(&mut nodes, leader, "compacted");
+    run(&mut nodes);
+    let raft = &mut nodes[leader].raft;
     let meta = SnapshotMeta { last, conf: raft.core().conf_at(last.index).unwrap().clone() };
     raft.storage_mut().compact(meta.clone()).unwrap();
     raft.core_mut().handle_compacted(last.index);
-    cluster.propose(leader, "after");
-    cluster.isolated = None;
+    propose(&mut nodes, leader, "after");
+    nodes[follower].is_isolated = false;
     for _ in 0..2 {
-        cluster.run();
-        assert_eq!(cluster.nodes[follower].raft.core().storage().snapshot_meta(), meta);
-        assert_eq!(cluster.nodes[follower].commands, ["after"]);
-        cluster.restart(follower);
+        run(&mut nodes);
+        assert_eq!(nodes[follower].raft.core().storage().snapshot_meta(), meta);
+        assert_eq!(nodes[follower].commands, ["after"]);
+        nodes[follower].restart();
     }
 }
 
 #[test]
 fn polling_commits_and_reads_without_a_tick() {
-    let mut cluster = Cluster::new(0);
-    let leader = cluster.run();
-    let id = cluster.propose(leader, "a");
-    cluster.poll();
-    assert_eq!(cluster.nodes[leader].commands, ["a"]);
-    cluster.nodes[leader].raft.core_mut().handle_read(ReadId(1)).unwrap();
-    cluster.poll();
-    assert_eq!(cluster.nodes[leader].reads, [(ReadId(1), ReadOutcome::Ready { index: id.index })]);
+    let mut nodes = cluster(0);
+    let leader = run(&mut nodes);
+    let id = propose(&mut nodes, leader, "a");
+    poll(&mut nodes);
+    assert_eq!(nodes[leader].commands, ["a"]);
+    nodes[leader].raft.core_mut().handle_read(ReadId(1)).unwrap();
+    poll(&mut nodes);
+    assert_eq!(nodes[leader].reads, [(ReadId(1), ReadOutcome::Ready { index: id.index })]);
 }
 
 #[test]
