@@ -1,16 +1,13 @@
 //! Node frames: coalesced heartbeats and their replies.
 //!
-//! Each message has its own frame, sent ahead of the Raft messages of a loop iteration, and only to
-//! a peer that sets [`FEATURE_BEATS`]. A newer message supersedes an older one of its kind.
+//! Each message has its own frame, sent ahead of the Raft messages of a loop iteration. A newer
+//! message supersedes an older one of its kind.
 
 use bytes::{Buf, Bytes};
 use raft_core::{Beat, BeatReply, CoverChange, Epoch, GroupId, NodeMessage, Term};
 
 use crate::error::RecordError;
 use crate::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameKind};
-
-/// Handshake feature bit: this node supports coalesced heartbeats.
-pub const FEATURE_BEATS: u32 = 2;
 
 /// The words of a change.
 const CHANGE_WORDS: usize = 2;

@@ -1,7 +1,7 @@
 //! Bulk frames: snapshot chunks, their replies and control messages.
 //!
-//! Each has its own frame on the peer connection. Snapshots are sent only to a peer that sets
-//! [`FEATURE_SNAPSHOTS`]. The receiver replies to each chunk once it has stored it.
+//! Each has its own frame on the peer connection. The receiver replies to each chunk once it has
+//! stored it.
 
 use bytes::{Buf, Bytes};
 use raft_core::{ConfState, GroupId, Index, LogId, SnapshotMeta, Term};
@@ -9,18 +9,8 @@ use raft_core::{ConfState, GroupId, Index, LogId, SnapshotMeta, Term};
 use crate::error::RecordError;
 use crate::frame::{self, FRAME_HEADER_BYTES, FrameKind};
 
-/// Handshake feature bit: this node accepts snapshots.
-pub const FEATURE_SNAPSHOTS: u32 = 1;
-/// Handshake feature bit: this node accepts control messages.
+/// Handshake feature bit: this node accepts control messages. Every node sets it.
 pub const FEATURE_NOTES: u32 = 4;
-/// Handshake feature bit: this node accepts forwarded requests.
-pub const FEATURE_FORWARDING: u32 = 8;
-/// The feature bit for forwarded reads that carry the term of the sender's replica.
-pub const FEATURE_READ_TERMS: u32 = 1 << 13;
-/// Handshake feature bit: this node accepts the records of read leases, and uses no leader lease.
-pub const FEATURE_READ_LEASES: u32 = 1 << 10;
-/// Handshake feature bit: this node exchanges incarnations and helps to rebuild lost replicas.
-pub const FEATURE_REPAIR: u32 = 1 << 6;
 /// The first byte of a [`Bulk::Note`] whose other bytes continue the forwarding stream.
 pub const FORWARDING_TAG: u8 = 0x80;
 /// Handshake feature bit: this node accepts an embedder's node messages.
@@ -54,8 +44,7 @@ pub enum Bulk {
     Piece(Piece),
     /// The reply to a snapshot chunk.
     Answer(Answer),
-    /// A control message outside Raft: at most [`NOTE_BYTES_MAX`] bytes, opaque to this crate. Send
-    /// it only to a peer that sets [`FEATURE_NOTES`].
+    /// A control message outside Raft: at most [`NOTE_BYTES_MAX`] bytes, opaque to this crate.
     Note(Bytes),
 }
 

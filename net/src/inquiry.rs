@@ -82,36 +82,12 @@ impl Hello {
         (theirs.shards == 0 && theirs.cluster_id == self.cluster_id).then(|| {
             let mut reply = Vec::new();
             encode_hello(self, &mut reply);
-            if self.features & theirs.features & FEATURE_VERSIONS != 0 {
+            if theirs.features & FEATURE_VERSIONS != 0 {
                 reply.append(&mut versions.encode());
             }
             reply
         })
     }
-}
-
-/// Asks all `peers` at once for their [`NodeVersions`], and returns the merged replies. They hold
-/// the incarnation that `node` must exceed, whatever its clock says. Blocks for up to about two
-/// seconds if no peer replies.
-///
-/// Call it before listening, or nodes that start together wait for each other. Call it only at
-/// startup: a running process that raised its incarnation could displace its successor.
-#[must_use]
-pub fn ask_versions(
-    cluster_id: u128,
-    node: NodeId,
-    peers: impl IntoIterator<Item = (NodeId, SocketAddr)>,
-    tls: Option<&Tls>,
-) -> NodeVersions {
-    let inquiry = Hello { features: FEATURE_VERSIONS, ..Hello::inquiry(cluster_id, node) };
-    let tls = tls.cloned();
-    let ask = move |peer, addr| inquire(&inquiry, peer, addr, tls.as_ref());
-    let mut all = NodeVersions::default();
-    for (_, versions) in ask_all(peers.into_iter().filter(|(peer, _)| *peer != node), ask, |_| true)
-    {
-        all.merge(&versions, |_| false);
-    }
-    all
 }
 
 /// Asks all `peers` at once to add the node with the hello `own` to their cluster. Blocks for up to
@@ -226,7 +202,7 @@ pub(crate) fn read_reply(
     if (hello.cluster_id, hello.node) != (inquiry.cluster_id, peer) {
         return Err(io::Error::other("another node listens at this address"));
     }
-    let versions = match hello.features & inquiry.features & FEATURE_VERSIONS {
+    let versions = match inquiry.features & FEATURE_VERSIONS {
         0 => Some(NodeVersions::default()),
         _ => NodeVersions::decode(rest),
     };
@@ -246,6 +222,30 @@ fn rejected() -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_versions_follow_the_reply_if_the_inquiry_asks_for_them() {
+        let run = |node, incarnation, command_version| Hello {
+            incarnation,
+            command_version,
+            shards: 1,
+            ..Hello::inquiry(7, NodeId(node))
+        };
+        let mut known = NodeVersions::default();
+        known.observe(&run(1, 41, 3));
+        let nodes = [1, 2, 3].map(NodeId);
+        for (features, incarnations, command_versions) in [
+            (FEATURE_VERSIONS, [41, 5, 0], [Some(3), Some(4), None]),
+            (0, [0, 5, 0], [None, Some(4), None]),
+        ] {
+            let inquiry = Hello { features, ..Hello::inquiry(7, NodeId(1)) };
+            let reply = run(2, 5, 4).reply_to_inquiry(&inquiry, &known).unwrap();
+            assert_eq!(read_reply(&inquiry, NodeId(2), &reply[..reply.len() - 1]).unwrap(), None);
+            let (_, versions) = read_reply(&inquiry, NodeId(2), &reply).unwrap().unwrap();
+            assert_eq!(nodes.map(|node| versions.incarnation(node)), incarnations);
+            assert_eq!(nodes.map(|node| versions.command_version(node)), command_versions);
+        }
+    }
 
     #[test]
     fn a_join_request_has_these_bytes_and_is_answered_as_an_inquiry() {

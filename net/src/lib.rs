@@ -70,11 +70,10 @@ mod versions;
 mod watchdog;
 
 pub use backoff::{BACKOFF_FIRST, BACKOFF_MAX, Backoff};
-pub use beats::{FEATURE_BEATS, decode_node_message, seal_node_message};
+pub use beats::{decode_node_message, seal_node_message};
 pub use blocking::BlockingStream;
 pub use bulk::{
-    Answer, Bulk, FEATURE_FORWARDING, FEATURE_NODE_MESSAGES, FEATURE_NOTES, FEATURE_READ_LEASES,
-    FEATURE_READ_TERMS, FEATURE_REPAIR, FEATURE_SNAPSHOTS, FORWARDING_TAG, NODE_MESSAGES_TAG,
+    Answer, Bulk, FEATURE_NODE_MESSAGES, FEATURE_NOTES, FORWARDING_TAG, NODE_MESSAGES_TAG,
     NOTE_BYTES_MAX, PIECE_BYTES_MAX, Piece,
 };
 pub use error::{BindError, FrameError, RecordError, Refusal};
@@ -82,11 +81,9 @@ pub use frame::FRAME_BYTES_MAX;
 #[doc(inline)]
 pub use health::{Impairment, NodeCondition};
 pub use inbox::Inbox;
-pub use inquiry::{ask_versions, inquire, request_join};
+pub use inquiry::{inquire, request_join};
 pub use outbox::{Outbox, OutboxLimits};
-pub use pairing::{
-    FEATURE_UNEQUAL_SHARDS, PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit,
-};
+pub use pairing::{PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit};
 pub use security::{OpenPeerPort, PortSecurity, expiry_warning};
 pub use session::{
     FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers,
@@ -104,5 +101,5 @@ pub use uring::{
     DIALED_KEEPALIVE, DIALED_SILENCE_MAX, OpenSocket, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,
 };
-pub use versions::{FEATURE_VERSIONS, NodeVersions, VERSIONS_TAG, next_incarnation};
+pub use versions::{NodeVersions, VERSIONS_TAG, next_incarnation};
 pub use watchdog::{BUSY_GRACE_TIMEOUTS, BusyNotifier, LoopProgress, Watchdog};

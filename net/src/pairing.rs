@@ -6,8 +6,6 @@
 
 use crate::session::Hello;
 
-/// Feature bit: the node accepts peers with another shard count.
-pub const FEATURE_UNEQUAL_SHARDS: u32 = 1 << 4;
 /// Maximum connections between two nodes with different shard counts.
 pub const PEER_CONNECTIONS_MAX: u64 = 1024;
 
@@ -88,7 +86,7 @@ mod tests {
             incarnation: 1,
             shard,
             shards,
-            features: FEATURE_UNEQUAL_SHARDS,
+            features: 0,
             command_version: 0,
             key_groups: 0,
         }

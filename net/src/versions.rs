@@ -8,8 +8,8 @@ use raft_core::NodeId;
 
 use crate::session::Hello;
 
-/// The feature bit for exchanging [`NodeVersions`], on connections and in inquiries.
-pub const FEATURE_VERSIONS: u32 = 1 << 9;
+/// The feature bit with which an inquiry asks for [`NodeVersions`].
+pub(crate) const FEATURE_VERSIONS: u32 = 1 << 9;
 /// The first byte of encoded [`NodeVersions`], which tells it from other control messages.
 pub const VERSIONS_TAG: u8 = 0x56;
 

@@ -23,8 +23,5 @@ pub use self::chunks::ChunkWindow;
 pub use self::scheduler::{Class, Scheduler};
 pub(crate) use self::wire::FlowInput;
 
-/// Handshake feature bit: this node answers probes, reassembles fragments, and queues several
-/// snapshot chunks. With forwarding, it also accepts the stream of large replies.
-pub const FEATURE_FLOW_CONTROL: u32 = 1 << 8;
 /// The first byte of a control message whose other bytes continue the stream of large replies.
 pub const LARGE_REPLIES_TAG: u8 = 0x82;

@@ -23,8 +23,6 @@ use self::report::Report;
 use self::verdict::{Hold, Signal};
 pub use self::verdict::{Impairment, Penalty};
 
-/// Handshake feature bit: this node sends health reports, and relays connections.
-pub const FEATURE_HEALTH: u32 = 1 << 15;
 /// The first byte of a control message that is a health report.
 pub const HEALTH_TAG: u8 = 0x48;
 

@@ -6,24 +6,34 @@
 
 use super::FEATURE_IDENTITY;
 use super::error::HandshakeError;
+use crate::bulk::FEATURE_NOTES;
 use crate::session::Hello;
+use crate::versions::FEATURE_VERSIONS;
 
-/// The feature bits that every host of release 0.1.4 sends. That release also tests them.
-pub const BASE_FEATURES: u32 = crate::FEATURE_SNAPSHOTS
-    | crate::FEATURE_NOTES
-    | crate::FEATURE_VERSIONS
-    | crate::flow::FEATURE_FLOW_CONTROL
-    | crate::health::FEATURE_HEALTH
-    | FEATURE_IDENTITY;
+// Release 0.1.4 tests these bits before it uses a feature, so they are still sent. `PROTOCOL.md`
+// describes each.
+const SNAPSHOTS: u32 = 1;
+const COALESCED_HEARTBEATS: u32 = 1 << 1;
+const FORWARDING: u32 = 1 << 3;
+const UNEQUAL_SHARDS: u32 = 1 << 4;
+const REPAIR: u32 = 1 << 6;
+const FLOW_CONTROL: u32 = 1 << 8;
+const READ_LEASES: u32 = 1 << 10;
+const READ_TERMS: u32 = 1 << 13;
+const HEALTH: u32 = 1 << 15;
+
+/// The feature bits that every host of release 0.1.4 sends.
+pub const BASE_FEATURES: u32 =
+    SNAPSHOTS | FEATURE_NOTES | FEATURE_IDENTITY | FLOW_CONTROL | FEATURE_VERSIONS | HEALTH;
 
 /// The feature bits that every engine of release 0.1.4 sends.
 pub const ENGINE_FEATURES: u32 = BASE_FEATURES
-    | crate::FEATURE_BEATS
-    | crate::FEATURE_FORWARDING
-    | crate::FEATURE_UNEQUAL_SHARDS
-    | crate::FEATURE_REPAIR
-    | crate::FEATURE_READ_LEASES
-    | crate::FEATURE_READ_TERMS;
+    | COALESCED_HEARTBEATS
+    | FORWARDING
+    | UNEQUAL_SHARDS
+    | REPAIR
+    | READ_LEASES
+    | READ_TERMS;
 
 /// Checks that a peer has each of those bits that this node sends, and at least the command version
 /// `oldest`.

@@ -1,17 +1,16 @@
 //! An end-to-end peer connection between two nodes. The second has two shards, each with its own
-//! ring. Also the inquiry that a node sends before it starts.
+//! ring.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener};
+use std::io::Write as _;
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc;
 use std::thread;
 
 use bytes::{Bytes, BytesMut};
 use net::{
-    FEATURE_VERSIONS, HELLO_BYTES, Hello, Inbox, NodeVersions, Outbox, OutboxLimits, Peers,
-    Refusal, Session, SessionEvent, SocketEvent, SocketId, ask_versions, encode_hello, read_hello,
-    validate,
+    Hello, Inbox, Outbox, OutboxLimits, Peers, Refusal, Session, SessionEvent, SocketEvent,
+    SocketId, encode_hello, read_hello, validate,
 };
 use raft_core::{AppendEntries, Entry, EntryKind, GroupId, Index, LogId, Message, NodeId, Term};
 
@@ -161,28 +160,4 @@ fn a_foreign_protocol_is_rejected_early() {
     driver.sockets.close(id, false);
     assert!(driver.until_closed(id).is_none());
     driver.finish(&[]);
-}
-
-#[test]
-fn a_starting_node_learns_versions_from_the_peers_that_reply() {
-    let [own, peer] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    // Node 3 is down.
-    let addrs =
-        [own.local_addr().unwrap(), peer.local_addr().unwrap(), test_support::ports::address()];
-    thread::spawn(move || {
-        let (mut stream, _) = peer.accept().unwrap();
-        let mut input = BytesMut::zeroed(HELLO_BYTES);
-        stream.read_exact(&mut input).unwrap();
-        let inquiry = read_hello(&mut input).unwrap().unwrap();
-        let mut known = NodeVersions::default();
-        known.observe(&Hello { incarnation: 41, command_version: 3, ..hello(1, 0) });
-        let hello = Hello { features: FEATURE_VERSIONS, command_version: 4, ..hello(2, 0) };
-        stream.write_all(&hello.reply_to_inquiry(&inquiry, &known).unwrap()).unwrap();
-    });
-    let nodes = [1, 2, 3].map(NodeId);
-    let versions = ask_versions(7, NodeId(1), nodes.into_iter().zip(addrs), None);
-    assert_eq!(nodes.map(|node| versions.incarnation(node)), [41, 1, 0]);
-    assert_eq!(nodes.map(|node| versions.command_version(node)), [Some(3), Some(4), None]);
-    own.set_nonblocking(true).unwrap();
-    assert!(own.accept().is_err(), "the node sent an inquiry to itself");
 }
