@@ -1,11 +1,11 @@
 //! Golden bytes of the on-disk format. Changing them changes the format; see `FORMAT.md`.
 
+use crate::batch::{Builder, Expected, records, verify};
+use crate::op::SegmentId;
+use crate::record::{CheckpointEnd, GroupState, LiveSegment, PURGE_RESTART, RecordKind, flags};
+use crate::segment::{FORMAT_MAJOR, FORMAT_MINOR, Head, SEGMENT_MAGIC, SegmentHeader};
 use bytemuck::bytes_of;
 use raft_core::{ConfState, Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
-use wal::batch::{Builder, Expected, records, verify};
-use wal::op::SegmentId;
-use wal::record::{CheckpointEnd, GroupState, LiveSegment, PURGE_RESTART, RecordKind, flags};
-use wal::segment::{FORMAT_MAJOR, FORMAT_MINOR, Head, SEGMENT_MAGIC, SegmentHeader};
 
 fn hex(bytes: &[u8]) -> String {
     let row = |row: &[u8]| row.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -80,6 +80,8 @@ mod disk;
 mod error;
 mod fetch;
 mod file_system;
+#[cfg(test)]
+mod golden;
 mod hazards;
 pub mod index;
 pub mod inspect;

@@ -1,4 +1,4 @@
-//! How the index tracks appends that are not durable yet.
+//! How the index tracks appends that are not durable yet, and rejects invalid records.
 
 use raft_core::{Entry, LogId, Term};
 
@@ -82,4 +82,35 @@ fn entries_that_their_own_batch_replaces_are_not_live() {
     index.apply(3, 4096, &bytes).unwrap();
     let live = Live { entries: 3, bytes: 3 * crate::record::record_bytes(1) as u64 };
     assert_eq!((index.live(3), index.live_total()), (live, live));
+}
+
+fn command(index: u64) -> Entry {
+    Entry::command(LogId::new(Term(1), Index(index)), vec![1; 100].into())
+}
+
+#[test]
+fn an_out_of_range_index_is_a_hole_without_a_panic() {
+    for index in [0, 1 << 62, u64::MAX] {
+        let (mut batch, mut builder) = (vec![0; 4096], Builder::default());
+        builder.push_entry(&mut batch, GroupId(1), &command(index));
+        let expected = Expected { salt: 1, epoch: 1, batch_seq: 1, prev_chain: 0 };
+        builder.seal(&mut batch, expected, 0, 0);
+        let mut log = LogIndex::default();
+        assert!(log.apply(0, 4096, &batch).is_err());
+        log.settle();
+    }
+}
+
+#[test]
+fn an_unknown_entry_kind_is_rejected() {
+    let (mut batch, mut builder) = (vec![0; 4096], Builder::default());
+    builder.push_entry(&mut batch, GroupId(1), &command(1));
+    let expected = Expected { salt: 1, epoch: 1, batch_seq: 1, prev_chain: 0 };
+    builder.seal(&mut batch, expected, 0, 0);
+    let mut apply = |kind| {
+        batch[64 + 29] = kind;
+        LogIndex::default().apply(0, 4096, &batch)
+    };
+    assert_eq!([0, 1, 2].map(&mut apply), [Ok(()); 3]);
+    assert!(matches!(apply(3), Err(IndexError::Unknown { offset: 64, .. })));
 }

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use raft_core::{Entry, GroupId, Index, StorageError};
-use wal::batch::{Builder, Expected};
 use wal::{OpenError, WalConfig};
 
 use crate::common::{
@@ -223,33 +222,6 @@ fn out_of_range_numbers_are_rejected_without_a_panic() {
         rewrite_header(&last, at, &before[at..at + 8]);
     }
     check(&open(dir.path()).0.wal().reader(), 7, &[1; 5], 2000);
-}
-
-#[test]
-fn an_out_of_range_index_is_a_hole_without_a_panic() {
-    for index in [0, 1 << 62, u64::MAX] {
-        let (mut batch, mut builder) = (vec![0; 4096], Builder::default());
-        builder.push_entry(&mut batch, GroupId(1), &entry(1, 1, index, 100));
-        let expected = Expected { salt: 1, epoch: 1, batch_seq: 1, prev_chain: 0 };
-        builder.seal(&mut batch, expected, 0, 0);
-        let mut log = wal::index::LogIndex::default();
-        assert!(log.apply(0, 4096, &batch).is_err());
-        log.settle();
-    }
-}
-
-#[test]
-fn an_unknown_entry_kind_is_rejected() {
-    let (mut batch, mut builder) = (vec![0; 4096], Builder::default());
-    builder.push_entry(&mut batch, GroupId(1), &entry(1, 1, 1, 100));
-    let expected = Expected { salt: 1, epoch: 1, batch_seq: 1, prev_chain: 0 };
-    builder.seal(&mut batch, expected, 0, 0);
-    let mut apply = |kind| {
-        batch[64 + 29] = kind;
-        wal::index::LogIndex::default().apply(0, 4096, &batch)
-    };
-    assert_eq!([0, 1, 2].map(&mut apply), [Ok(()); 3]);
-    assert!(matches!(apply(3), Err(wal::index::IndexError::Unknown { offset: 64, .. })));
 }
 
 #[test]

@@ -9,7 +9,6 @@ mod common;
 mod crash;
 mod damage;
 mod fuzz_corpus;
-mod golden;
 mod growth;
 mod inspect;
 mod kill;
