@@ -8,31 +8,6 @@ use super::kv::ResponseHeader;
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct StatusRequest {}
 
-/// A member's version, store size and Raft state.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct StatusResponse {
-    #[prost(message, optional, tag = "1")]
-    pub(crate) header: Option<ResponseHeader>,
-    #[prost(string, tag = "2")]
-    pub(crate) version: String,
-    #[prost(int64, tag = "3")]
-    pub(crate) db_size: i64,
-    #[prost(uint64, tag = "4")]
-    pub(crate) leader: u64,
-    #[prost(uint64, tag = "5")]
-    pub(crate) raft_index: u64,
-    #[prost(uint64, tag = "6")]
-    pub(crate) raft_term: u64,
-    #[prost(uint64, tag = "7")]
-    pub(crate) raft_applied_index: u64,
-    #[prost(string, repeated, tag = "8")]
-    pub(crate) errors: Vec<String>,
-    #[prost(int64, tag = "9")]
-    pub(crate) db_size_in_use: i64,
-    #[prost(bool, tag = "10")]
-    pub(crate) is_learner: bool,
-}
-
 /// Lists alarms. Activation is rejected, and deactivation has no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct AlarmRequest {

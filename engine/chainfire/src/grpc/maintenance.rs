@@ -33,9 +33,9 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a snapshot transfer compares this member's users with its peers'.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
-/// [`crate::api::StatusResponse`] with the fields that etcd 3.6 added.
+/// A member's version, store size and Raft state.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct FullStatus {
+pub(super) struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
     #[prost(string, tag = "2")]
@@ -65,7 +65,10 @@ pub(super) struct FullStatus {
     downgrade_info: (),
 }
 
-pub(super) async fn status(shared: Arc<Shared>, _: StatusRequest) -> Result<FullStatus, GrpcError> {
+pub(super) async fn status(
+    shared: Arc<Shared>,
+    _: StatusRequest,
+) -> Result<StatusResponse, GrpcError> {
     let revision = shared.node.local(|machine| machine.store.revision()).await?;
     let status = shared.node.status();
     let db_size = shared.bytes.load(std::sync::atomic::Ordering::Relaxed) as i64;
@@ -78,7 +81,7 @@ pub(super) async fn status(shared: Arc<Shared>, _: StatusRequest) -> Result<Full
         (health.condition != Condition::Healthy, &problem),
     ];
     let errors = errors.into_iter().filter(|(is, _)| *is).map(|(_, text)| text.to_owned());
-    Ok(FullStatus {
+    Ok(StatusResponse {
         header: shared.header_at(revision),
         version: VERSION.to_owned(),
         db_size,
