@@ -10,26 +10,26 @@ use crate::record::{
 
 /// The header fields that the next batch of a segment must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expected {
+pub(crate) struct Expected {
     /// The salt of the segment.
-    pub salt: u64,
+    pub(crate) salt: u64,
     /// The epoch of the segment.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The previous batch's sequence number plus one.
-    pub batch_seq: u64,
+    pub(crate) batch_seq: u64,
     /// The checksum chain after the previous batch.
-    pub prev_chain: u32,
+    pub(crate) prev_chain: u32,
 }
 
 /// A batch under construction. The caller owns its buffer.
 #[derive(Clone, Copy, Debug)]
-pub struct Builder {
+pub(crate) struct Builder {
     /// Bytes used so far, including the header.
-    pub used: usize,
+    pub(crate) used: usize,
     /// Records so far.
-    pub n_records: u32,
+    pub(crate) n_records: u32,
     /// Entries among the records.
-    pub entries: u32,
+    pub(crate) entries: u32,
     body_crc: u32,
 }
 
@@ -42,32 +42,32 @@ impl Default for Builder {
 impl Builder {
     /// Returns whether the batch has no records.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.n_records == 0
     }
 
     /// Adds an entry. `batch` must have room for it.
     #[inline(always)]
-    pub fn push_entry(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
+    pub(crate) fn push_entry(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
         let what = (RecordKind::Entry, entry.kind as u8);
         self.push(batch, group, entry.id, what, &entry.data);
         self.entries += 1;
     }
 
     /// Adds a group state. `batch` must have room for it.
-    pub fn push_state(&mut self, batch: &mut [u8], group: GroupId, state: &GroupState) {
+    pub(crate) fn push_state(&mut self, batch: &mut [u8], group: GroupId, state: &GroupState) {
         let what = (RecordKind::GroupState, 0);
         self.push(batch, group, LogId::default(), what, bytemuck::bytes_of(state));
     }
 
     /// Adds a compaction copy of a live entry. `batch` must have room for it.
-    pub fn push_copy(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
+    pub(crate) fn push_copy(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
         let what = (RecordKind::RelocEntry, entry.kind as u8);
         self.push(batch, group, entry.id, what, &entry.data);
     }
 
     /// Adds a record without data. `batch` must have room for it.
-    pub fn push_mark(
+    pub(crate) fn push_mark(
         &mut self,
         batch: &mut [u8],
         group: GroupId,
@@ -79,7 +79,7 @@ impl Builder {
     }
 
     /// Adds a record that is not an entry. `batch` must have room for it.
-    pub fn push_record(
+    pub(crate) fn push_record(
         &mut self,
         batch: &mut [u8],
         group: GroupId,
@@ -125,14 +125,21 @@ impl Builder {
         self.n_records += 1;
     }
 
-    /// Writes the padding and the header. `batch` must have exactly the padded length. Returns the
-    /// checksum chain after this batch.
-    pub fn seal(&self, batch: &mut [u8], expected: Expected, durable_seq: u64, flags: u16) -> u32 {
+    /// Writes the padding, and then calls [`Builder::seal_padded`].
+    #[cfg(test)]
+    pub(crate) fn seal(
+        &self,
+        batch: &mut [u8],
+        expected: Expected,
+        durable_seq: u64,
+        flags: u16,
+    ) -> u32 {
         batch[self.used..].fill(0);
         self.seal_padded(batch, expected, durable_seq, flags)
     }
 
-    /// Like [`Builder::seal`], for a batch that has its padding.
+    /// Writes the header. `batch` must have its padding, and exactly the padded length. Returns the
+    /// checksum chain after this batch.
     pub(crate) fn seal_padded(
         &self,
         batch: &mut [u8],
@@ -166,7 +173,7 @@ impl Builder {
 
 /// Why a batch failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The header is missing or corrupt.
     Header,
     /// The header is intact but has the wrong salt, epoch, sequence number or chain.
@@ -190,7 +197,7 @@ pub enum Fault {
 ///
 /// # Errors
 /// The first [`Fault`] found. A length is trusted only after its checksum is verified.
-pub fn verify(bytes: &[u8], expected: Expected) -> Result<BatchHeader, Fault> {
+pub(crate) fn verify(bytes: &[u8], expected: Expected) -> Result<BatchHeader, Fault> {
     let header = BatchHeader::read(bytes).filter(BatchHeader::is_intact).ok_or(Fault::Header)?;
     let place = Expected {
         salt: header.salt,
@@ -241,7 +248,7 @@ fn verify_record(body: &[u8], at: usize) -> Result<(usize, RecordHeader), Fault>
 
 /// Iterates over the offset, header and data of each record. The batch must have passed [`verify`]
 /// or never have left memory.
-pub fn records(batch: &[u8]) -> impl Iterator<Item = (usize, RecordHeader, &[u8])> {
+pub(crate) fn records(batch: &[u8]) -> impl Iterator<Item = (usize, RecordHeader, &[u8])> {
     let n_records = BatchHeader::read(batch).map_or(0, |header| header.n_records);
     let mut at = BATCH_HEADER_BYTES;
     (0..n_records).map_while(move |_| {
@@ -256,7 +263,7 @@ pub fn records(batch: &[u8]) -> impl Iterator<Item = (usize, RecordHeader, &[u8]
 
 /// Returns whether all bytes are zero.
 #[must_use]
-pub fn is_zero(bytes: &[u8]) -> bool {
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     bytes.chunks(BLOCK_BYTES).all(|chunk| chunk == &ZEROS[..chunk.len()])
 }

@@ -76,7 +76,7 @@ impl Place {
 /// Why a record cannot be applied to the index. Its group's state is then undefined, and the WAL
 /// fails to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IndexError {
+pub(crate) enum IndexError {
     /// Entries between `expected` and `found` are missing.
     Hole {
         /// Offset of the record in the batch, in bytes.
@@ -161,13 +161,13 @@ impl LogIndex {
 
     /// Returns the live data in all segments.
     #[must_use]
-    pub const fn live_total(&self) -> Live {
+    pub(crate) const fn live_total(&self) -> Live {
         self.usage.total()
     }
 
     /// Returns the memory usage of the index, in bytes.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let slots = self.groups.capacity() * size_of::<(GroupId, Box<GroupLog>)>();
         let heaps: usize =
             self.groups.values().map(|log| size_of_val(&**log) + log.heap_bytes()).sum();
@@ -176,7 +176,7 @@ impl LogIndex {
 
     /// Returns whether a group will exist once all appends are durable.
     #[must_use]
-    pub fn is_appended(&self, group: GroupId) -> bool {
+    pub(crate) fn is_appended(&self, group: GroupId) -> bool {
         self.groups.get(&group).is_some_and(|log| !log.appended.absent)
     }
 
@@ -190,7 +190,7 @@ impl LogIndex {
 
     /// Sets a group's first and next index after an append.
     #[inline]
-    pub fn set_appended(&mut self, group: GroupId, first: Index, next: Index) {
+    pub(crate) fn set_appended(&mut self, group: GroupId, first: Index, next: Index) {
         let appended = Appended { first, next, absent: false };
         match self.groups.get_mut(&group) {
             Some(log) => log.appended = appended,
@@ -233,14 +233,8 @@ impl LogIndex {
 
     /// Returns the number of groups.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.groups.len()
-    }
-
-    /// Returns whether there are no groups.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.groups.is_empty()
     }
 
     /// Records that the append with `mark` replaces entries of the group or deletes it.
@@ -260,7 +254,7 @@ impl LogIndex {
     }
 
     /// Records that the deletion of a group has been appended.
-    pub fn set_deleted(&mut self, group: GroupId) {
+    pub(crate) fn set_deleted(&mut self, group: GroupId) {
         if let Some(log) = self.groups.get_mut(&group) {
             log.appended = Appended { first: Index(1), next: Index(1), absent: true };
         }
@@ -271,7 +265,7 @@ impl LogIndex {
     ///
     /// # Errors
     /// [`IndexError`] if a record does not continue its group's log, or has an unknown kind.
-    pub fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), IndexError> {
+    pub(crate) fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), IndexError> {
         let seq = BatchHeader::read(batch).map_or(0, |header| header.batch_seq);
         if self.groups.len() > CACHED_GROUPS {
             self.load_logs(batch);
@@ -413,7 +407,7 @@ impl LogIndex {
     }
 
     /// Ends recovery by setting each group's appended range to its durable range.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for log in self.groups.values_mut() {
             log.reset_appended();
         }

@@ -20,7 +20,7 @@ use crate::segment::SEGMENT_BYTES_MAX;
 mod tests;
 
 /// The maximum number of corrupt entries to isolate. With more, recovery fails.
-pub const LOST_MAX: usize = 64;
+pub(crate) const LOST_MAX: usize = 64;
 
 /// How to handle corruption of acknowledged data on open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct LostEntry {
 ///
 /// # Errors
 /// [`OpenError`] for any other corruption. Nothing is changed.
-pub fn recover_isolating(
+pub(crate) fn recover_isolating(
     medium: &mut dyn Medium,
     store: u128,
     core: u32,

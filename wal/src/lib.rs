@@ -72,7 +72,7 @@
 //!   the file `NEWEST`, unless the disk has no space for that.
 
 mod arena;
-pub mod batch;
+mod batch;
 pub mod blocking;
 mod checkpoint;
 mod config;
@@ -95,7 +95,7 @@ mod probe;
 mod reader;
 pub mod record;
 pub mod recover;
-pub mod relocate;
+mod relocate;
 mod salvage;
 pub mod scrub;
 pub mod segment;

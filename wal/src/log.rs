@@ -303,7 +303,7 @@ impl Log {
         Ok((first, due))
     }
 
-    /// Returns the next write to submit, if any; see [`Writer::next_op`].
+    /// Returns the next write to submit, if any.
     pub fn next_op(&mut self) -> Option<WriteOp> {
         self.continue_checkpoint();
         let (starved, tail) = (self.writer.is_starved(), self.writer.tail());

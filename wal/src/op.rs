@@ -31,7 +31,7 @@ impl SegmentId {
     /// Parses a segment file name. Returns `None` for other names and for IDs outside 1 to 2^62 -
     /// 1.
     #[must_use]
-    pub fn from_file_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(".seg")?;
         let plain = digits.len() == 16
             && digits.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
@@ -46,7 +46,7 @@ pub struct OpId(pub u64);
 
 /// The buffer that holds the data of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// The writer's buffer for segment headers.
     Header,
     /// A range of the arena.
@@ -55,7 +55,7 @@ pub enum Origin {
 
 /// A range of the arena. It does not move until its write has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub(crate) struct Span {
     pub(crate) slab: u64,
     pub(crate) start: u32,
     pub(crate) len: u32,
@@ -72,7 +72,7 @@ pub struct WriteOp {
     /// The file offset, in bytes.
     pub offset: u64,
     /// The data to write.
-    pub origin: Origin,
+    pub(crate) origin: Origin,
     /// The length, in bytes.
     pub len: u32,
 }
@@ -83,7 +83,7 @@ pub struct SyncOp {
     /// Identifies the operation in its completion.
     pub id: OpId,
     /// The file.
-    pub segment: SegmentId,
+    pub(crate) segment: SegmentId,
 }
 
 /// The result of a [`WriteOp`] or a [`SyncOp`].
@@ -108,7 +108,7 @@ pub enum SyncMethod {
 impl SyncMethod {
     /// Returns the recommended number of batches in flight.
     #[must_use]
-    pub const fn depth(self) -> usize {
+    pub(crate) const fn depth(self) -> usize {
         match self {
             Self::Dsync => 2,
             Self::Flush => 8,
@@ -117,13 +117,13 @@ impl SyncMethod {
 
     /// Parses `dsync` or `flush`. Returns `None` for any other name.
     #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Dsync, Self::Flush].into_iter().find(|method| method.name() == name)
     }
 
     /// Returns `dsync` or `flush`.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Dsync => "dsync",
             Self::Flush => "flush",

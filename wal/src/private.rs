@@ -15,7 +15,7 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// Returns options that open a file for writing, and create it with mode 600 if it is missing.
 #[must_use]
-pub fn file_options() -> OpenOptions {
+pub(crate) fn file_options() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).mode(0o600);
     options

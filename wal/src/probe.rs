@@ -62,12 +62,6 @@ impl SyncSpeed {
         let (lone, per_second) = (self.lone.min(other.lone), self.per_second);
         Self { lone, per_second: per_second.max(other.per_second) }
     }
-
-    /// Returns the median latency of a durable append with a single writer.
-    #[must_use]
-    pub fn single_writer_latency(&self) -> Duration {
-        self.lone
-    }
 }
 
 /// The chosen sync method and the measurements behind it.
@@ -84,7 +78,7 @@ impl SyncChoice {
     /// Chooses `Flush` if it has at least 25% more throughput and at most 12.5% more latency,
     /// otherwise `Dsync`. Group commit compensates for a low batch rate, but not for latency.
     #[must_use]
-    pub fn of(dsync: SyncSpeed, flush: SyncSpeed) -> Self {
+    pub(crate) fn of(dsync: SyncSpeed, flush: SyncSpeed) -> Self {
         let as_soon = flush.lone <= dsync.lone + dsync.lone / 8;
         let more = flush.per_second >= dsync.per_second + dsync.per_second / 4;
         let method = if as_soon && more { SyncMethod::Flush } else { SyncMethod::Dsync };

@@ -8,7 +8,7 @@ use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term
 pub const BLOCK_BYTES: usize = 4096;
 
 /// The magic number of a batch.
-pub const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"FWB1");
+pub(crate) const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"FWB1");
 
 /// Length of a [`BatchHeader`], in bytes.
 pub const BATCH_HEADER_BYTES: usize = size_of::<BatchHeader>();
@@ -42,9 +42,9 @@ pub mod flags {
 #[repr(C)]
 pub struct BatchHeader {
     /// [`BATCH_MAGIC`].
-    pub magic: u32,
+    pub(crate) magic: u32,
     /// CRC32C of bytes 8..64 of this header.
-    pub header_crc: u32,
+    pub(crate) header_crc: u32,
     /// The salt of the segment.
     pub salt: u64,
     /// The sequence number: one more than the previous batch.
@@ -60,13 +60,13 @@ pub struct BatchHeader {
     /// One of [`flags`].
     pub flags: u16,
     /// Zero: not compressed.
-    pub codec: u8,
+    pub(crate) codec: u8,
     /// Zero.
-    pub zero: u8,
+    pub(crate) zero: u8,
     /// CRC32C over all record headers, which hold the checksums of the data.
-    pub body_crc: u32,
+    pub(crate) body_crc: u32,
     /// The checksum chain after the previous batch.
-    pub prev_chain: u32,
+    pub(crate) prev_chain: u32,
     /// The epoch of the segment.
     pub epoch: u64,
 }
@@ -74,7 +74,7 @@ pub struct BatchHeader {
 impl BatchHeader {
     /// Fills in the checksum.
     #[must_use]
-    pub fn sealed(mut self) -> Self {
+    pub(crate) fn sealed(mut self) -> Self {
         self.header_crc = self.crc();
         self
     }
@@ -87,7 +87,7 @@ impl BatchHeader {
 
     /// Returns the checksum chain after this batch.
     #[must_use]
-    pub fn chain(&self) -> u32 {
+    pub(crate) fn chain(&self) -> u32 {
         checksum::crc32c_append(self.prev_chain, bytemuck::bytes_of(self))
     }
 
@@ -105,7 +105,7 @@ impl BatchHeader {
 /// The kind of a record. Other values are reserved, and a reader rejects them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum RecordKind {
+pub(crate) enum RecordKind {
     /// One entry of a group's log.
     Entry = 1,
     /// A group's hard state and index range: a [`GroupState`].
@@ -126,12 +126,12 @@ pub enum RecordKind {
 
 /// The flag of a [`RecordKind::Purge`] that removes the whole log instead of a prefix, because the
 /// log does not match the snapshot at this index and term.
-pub const PURGE_RESTART: u8 = 1;
+pub(crate) const PURGE_RESTART: u8 = 1;
 
 impl RecordKind {
     /// Decodes a stored kind. Returns `None` if this version does not know it.
     #[must_use]
-    pub const fn from_u8(byte: u8) -> Option<Self> {
+    pub(crate) const fn from_u8(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::Entry),
             2 => Some(Self::GroupState),
@@ -161,27 +161,20 @@ pub struct RecordHeader {
     pub term: u64,
     /// Length of the data, without padding.
     pub data_len: u32,
-    /// A [`RecordKind`].
+    /// The kind of record; see `FORMAT.md` and [`kind_name`](crate::inspect::kind_name).
     pub kind: u8,
     /// The [`EntryKind`] of an entry or its copy; zero or [`PURGE_RESTART`] for a purge; otherwise
     /// zero.
-    pub flags: u8,
+    pub(crate) flags: u8,
     /// Zero.
-    pub zero: u16,
+    pub(crate) zero: u16,
     /// CRC32C of bytes 0..32 of this header.
-    pub hdr_crc: u32,
+    pub(crate) hdr_crc: u32,
     /// CRC32C of the data, continued from `hdr_crc`, which binds the data to this header.
-    pub data_crc: u32,
+    pub(crate) data_crc: u32,
 }
 
 impl RecordHeader {
-    /// Creates the header for `data`, including its checksums.
-    #[must_use]
-    pub fn new(group: GroupId, id: LogId, kind: RecordKind, flags: u8, data: &[u8]) -> Self {
-        let header = Self::unsealed(group, id, kind, flags, data.len());
-        checksum::with_fastest(data.len(), |checksum| header.sealed(data, checksum))
-    }
-
     /// Creates a header whose checksums are still zero.
     #[inline]
     pub(crate) const fn unsealed(
@@ -234,7 +227,7 @@ impl RecordHeader {
 
     /// Returns whether this is an entry or a compaction copy of one.
     #[must_use]
-    pub const fn is_entry(&self) -> bool {
+    pub(crate) const fn is_entry(&self) -> bool {
         self.kind == RecordKind::Entry as u8 || self.kind == RecordKind::RelocEntry as u8
     }
 
@@ -266,31 +259,31 @@ impl RecordHeader {
 /// The data of a [`RecordKind::GroupState`] record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
-pub struct GroupState {
+pub(crate) struct GroupState {
     /// The latest term seen.
-    pub term: u64,
+    pub(crate) term: u64,
     /// The node voted for in that term; zero for none.
-    pub vote: u64,
+    pub(crate) vote: u64,
     /// The highest index known to be committed.
-    pub commit: u64,
+    pub(crate) commit: u64,
     /// The first index of the log after the append that this record ends.
-    pub first_index: u64,
+    pub(crate) first_index: u64,
     /// The last index of the log after the append that this record ends.
-    pub last_index: u64,
+    pub(crate) last_index: u64,
     /// In a checkpoint, the term of the entry before `first_index` if known. Otherwise zero.
-    pub purged_term: u64,
+    pub(crate) purged_term: u64,
     /// Reserved: the index of the newest snapshot.
-    pub snapshot_index: u64,
+    pub(crate) snapshot_index: u64,
     /// Reserved: the term of the newest snapshot.
-    pub snapshot_term: u64,
+    pub(crate) snapshot_term: u64,
     /// Zero.
-    pub reserved: [u64; 4],
+    pub(crate) reserved: [u64; 4],
 }
 
 impl GroupState {
     /// Creates the state of a replica whose log is `first..=last`.
     #[must_use]
-    pub fn new(hard: HardState, first: Index, last: Index) -> Self {
+    pub(crate) fn new(hard: HardState, first: Index, last: Index) -> Self {
         Self {
             term: hard.term.0,
             vote: hard.vote.map_or(0, |node| node.0),
@@ -303,7 +296,7 @@ impl GroupState {
 
     /// Returns the term, vote and commit index.
     #[must_use]
-    pub fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         HardState {
             term: Term(self.term),
             vote: (self.vote != 0).then_some(NodeId(self.vote)),
@@ -313,7 +306,7 @@ impl GroupState {
 
     /// Decodes the data of a record. Returns `None` if its length is wrong.
     #[must_use]
-    pub fn read(data: &[u8]) -> Option<Self> {
+    pub(crate) fn read(data: &[u8]) -> Option<Self> {
         (data.len() == size_of::<Self>()).then(|| bytemuck::pod_read_unaligned(data))
     }
 }
@@ -321,27 +314,27 @@ impl GroupState {
 /// A segment that a checkpoint needs, and where it ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
-pub struct LiveSegment {
+pub(crate) struct LiveSegment {
     /// The segment ID.
-    pub segment_id: u64,
+    pub(crate) segment_id: u64,
     /// Its end offset, in bytes.
-    pub end: u64,
+    pub(crate) end: u64,
     /// The sequence number of its last batch.
-    pub last_seq: u64,
+    pub(crate) last_seq: u64,
     /// The checksum chain after its last batch.
-    pub chain: u32,
+    pub(crate) chain: u32,
     /// Zero.
-    pub zero: u32,
+    pub(crate) zero: u32,
 }
 
 /// The counts with which a reader checks that a checkpoint is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
-pub struct CheckpointEnd {
+pub(crate) struct CheckpointEnd {
     /// The number of listed segments.
-    pub segments: u64,
+    pub(crate) segments: u64,
     /// The number of group records.
-    pub groups: u64,
+    pub(crate) groups: u64,
 }
 
 /// Returns the size in bytes of a record with `data_len` bytes of data.
@@ -352,7 +345,7 @@ pub const fn record_bytes(data_len: usize) -> usize {
 
 /// Returns the size in bytes of an append: its entries and optional group state.
 #[must_use]
-pub fn unit_bytes(has_state: bool, entries: &[Entry]) -> usize {
+pub(crate) fn unit_bytes(has_state: bool, entries: &[Entry]) -> usize {
     let state = if has_state { record_bytes(size_of::<GroupState>()) } else { 0 };
     entries.iter().map(|entry| record_bytes(entry.data.len())).sum::<usize>() + state
 }

@@ -27,7 +27,7 @@ use replay::{CheckpointChunks, Replay, last_end};
 use scan::{Scan, open_error_at_tail};
 
 /// The size of one read from a segment, in bytes.
-pub const READ_BYTES: usize = 1 << 20;
+pub(crate) const READ_BYTES: usize = 1 << 20;
 
 /// The source of segments: a directory or a simulated disk.
 pub trait Medium {
@@ -86,9 +86,9 @@ pub struct Leftover {
     /// The segment ID.
     pub segment: SegmentId,
     /// Its length, in bytes.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Whether it appears to contain only zeros and can be used as a spare.
-    pub clean: bool,
+    pub(crate) clean: bool,
 }
 
 /// The result of [`recover`].
@@ -99,7 +99,7 @@ pub struct Survey {
     /// The segments of the WAL, oldest first. The position is the slot in the index.
     pub segments: Vec<SegmentId>,
     /// The end of each segment.
-    pub ends: Vec<LiveSegment>,
+    pub(crate) ends: Vec<LiveSegment>,
     /// The end of the WAL.
     pub tail: Tail,
     /// The newest complete checkpoint.

@@ -7,27 +7,27 @@ use crate::op::{NUMBER_END, SegmentId};
 use crate::record::BLOCK_BYTES;
 
 /// The magic number of a segment file.
-pub const SEGMENT_MAGIC: u64 = u64::from_le_bytes(*b"FLAREWAL");
+pub(crate) const SEGMENT_MAGIC: u64 = u64::from_le_bytes(*b"FLAREWAL");
 
 /// The major version that this crate reads and writes. Any other is rejected.
-pub const FORMAT_MAJOR: u16 = 1;
+pub(crate) const FORMAT_MAJOR: u16 = 1;
 
 /// The minor version that this crate writes. Any is accepted.
-pub const FORMAT_MINOR: u16 = 2;
+pub(crate) const FORMAT_MINOR: u16 = 2;
 
 /// The maximum segment size in bytes. The index stores offsets in 24 bits, in units of eight bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 128 << 20;
 
 /// The minimum segment size, in bytes.
-pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+pub(crate) const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
 /// Blocks at the end of a segment that only a BEACON and a CLOSE batch may use, so that neither
 /// ever needs a new segment, not even on a full disk.
-pub const RESERVED_BLOCKS: usize = 2;
+pub(crate) const RESERVED_BLOCKS: usize = 2;
 
 /// The bit of [`SegmentHeader::compat`] that marks a recycled file, which may have stale batches
 /// instead of zeros past its end.
-pub const RECYCLED: u64 = 1;
+pub(crate) const RECYCLED: u64 = 1;
 
 const _: () = assert!(size_of::<SegmentHeader>() == 144);
 
@@ -36,10 +36,10 @@ const _: () = assert!(size_of::<SegmentHeader>() == 144);
 pub struct Anchor {
     /// The segment in which the checkpoint starts. All segments from it on are required, and of the
     /// older ones only those that the checkpoint lists.
-    pub from: SegmentId,
+    pub(crate) from: SegmentId,
     /// The checkpoint ID, higher than all earlier ones: the sequence number of the batch that was
     /// open when the checkpoint started.
-    pub id: u64,
+    pub(crate) id: u64,
 }
 
 /// The fields of the first block; the rest of the block is zero.
@@ -47,48 +47,48 @@ pub struct Anchor {
 #[repr(C)]
 pub struct SegmentHeader {
     /// [`SEGMENT_MAGIC`].
-    pub magic: u64,
+    pub(crate) magic: u64,
     /// [`FORMAT_MAJOR`].
-    pub major: u16,
+    pub(crate) major: u16,
     /// [`FORMAT_MINOR`].
-    pub minor: u16,
+    pub(crate) minor: u16,
     /// CRC32C of the whole block with this field zero.
-    pub crc: u32,
+    pub(crate) crc: u32,
     /// Features required to read the segment. None are defined yet.
-    pub incompat: u64,
+    pub(crate) incompat: u64,
     /// Features a reader may ignore: [`RECYCLED`].
-    pub compat: u64,
+    pub(crate) compat: u64,
     /// The store that owns the WAL.
-    pub store: [u8; 16],
+    pub(crate) store: [u8; 16],
     /// The core that owns the WAL.
-    pub core: u32,
+    pub(crate) core: u32,
     /// [`BLOCK_BYTES`].
-    pub block_bytes: u32,
+    pub(crate) block_bytes: u32,
     /// Length of the file, in bytes.
-    pub segment_bytes: u64,
+    pub(crate) segment_bytes: u64,
     /// The ID of this segment.
-    pub segment_id: u64,
+    pub(crate) segment_id: u64,
     /// Increases by one with each open that is followed by a write.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// Random, repeated in each batch.
     pub salt: u64,
     /// The sequence number of the first batch.
-    pub base_seq: u64,
+    pub(crate) base_seq: u64,
     /// The previous segment; zero for the first.
-    pub prev_segment_id: u64,
+    pub(crate) prev_segment_id: u64,
     /// The end offset of the previous segment. Data past it was never acknowledged.
-    pub prev_end: u64,
+    pub(crate) prev_end: u64,
     /// The checksum chain after the last batch of the previous segment.
-    pub prev_chain: u32,
+    pub(crate) prev_chain: u32,
     /// Zero.
-    pub reserved: u32,
+    pub(crate) reserved: u32,
     /// The creation time as Unix time in nanoseconds. Informational.
-    pub created: u64,
+    pub(crate) created: u64,
     /// [`Anchor::from`] of the newest checkpoint that was durable before this header; zero when
     /// there was none.
-    pub checkpoint_from: u64,
+    pub(crate) checkpoint_from: u64,
     /// [`Anchor::id`] of that checkpoint.
-    pub checkpoint_id: u64,
+    pub(crate) checkpoint_id: u64,
 }
 
 /// The decoded first block of a file.
@@ -103,13 +103,13 @@ pub enum Head {
 impl SegmentHeader {
     /// Returns the newest checkpoint that was durable before this header.
     #[must_use]
-    pub fn anchor(&self) -> Option<Anchor> {
+    pub(crate) fn anchor(&self) -> Option<Anchor> {
         let (from, id) = (SegmentId(self.checkpoint_from), self.checkpoint_id);
         (id != 0).then_some(Anchor { from, id })
     }
 
     /// Encodes the header into `block`, including its checksum.
-    pub fn encode(mut self, block: &mut [u8; BLOCK_BYTES]) {
+    pub(crate) fn encode(mut self, block: &mut [u8; BLOCK_BYTES]) {
         self.crc = 0;
         block.fill(0);
         block[..size_of::<Self>()].copy_from_slice(bytemuck::bytes_of(&self));

@@ -21,7 +21,7 @@ pub struct Freed {
     /// The segment ID.
     pub segment: SegmentId,
     /// The slot it had in the index.
-    pub slot: u16,
+    pub(crate) slot: u16,
     /// Whether its file may be recycled. Files of an earlier process or version may not, because
     /// their state is unknown.
     pub reusable: bool,

@@ -50,7 +50,7 @@ pub const BEACON_AFTER: Duration = Duration::from_millis(10);
 const SPARE_POLL: Duration = Duration::from_millis(2);
 
 /// While the next segment is not ready, appends are rejected above this many pending bytes.
-pub const STARVED_BYTES_MAX: usize = 8 << 20;
+pub(crate) const STARVED_BYTES_MAX: usize = 8 << 20;
 
 /// The low bits of `user_data`, which hold the operation ID.
 const OP_MASK: u64 = (1 << 56) - 1;

@@ -18,13 +18,13 @@ mod view;
 use flight::{Contents, InFlightWrite, State};
 
 /// The group commit threshold: while a batch is in flight, the next one waits for this many bytes.
-pub const PENDING_BYTES_MIN: usize = 64 << 10;
+pub(crate) const PENDING_BYTES_MIN: usize = 64 << 10;
 
 /// With nothing in flight, the open batch is not split below this many bytes.
 const FIRST_BYTES_MIN: usize = 128 << 10;
 
 /// The hard limit on batches in flight, regardless of the configuration. Recovery relies on it.
-pub const IN_FLIGHT_MAX: usize = 64;
+pub(crate) const IN_FLIGHT_MAX: usize = 64;
 
 /// The settings of a writer.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub struct Setup {
 impl Setup {
     /// Returns the size of the largest batch that fits in a segment, in bytes.
     #[must_use]
-    pub const fn batch_room(&self) -> usize {
+    pub(crate) const fn batch_room(&self) -> usize {
         self.segment_bytes as usize - (1 + RESERVED_BLOCKS) * BLOCK_BYTES
     }
 }
@@ -63,9 +63,9 @@ pub struct Tail {
     /// The last segment in use; zero when there is none.
     pub segment: SegmentId,
     /// Its end offset, in bytes.
-    pub end: u64,
+    pub(crate) end: u64,
     /// The checksum chain after its last batch.
-    pub chain: u32,
+    pub(crate) chain: u32,
     /// The sequence number of the last batch.
     pub batch_seq: u64,
 }
@@ -80,32 +80,32 @@ impl Tail {
 
 /// A spare: a file that is ready to become a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FreshSegment {
+pub(crate) struct FreshSegment {
     /// Its ID, higher than those of all earlier segments.
-    pub id: SegmentId,
+    pub(crate) id: SegmentId,
     /// Its slot in the index.
-    pub slot: u16,
+    pub(crate) slot: u16,
     /// A random number.
-    pub salt: u64,
+    pub(crate) salt: u64,
     /// Unix time in nanoseconds.
-    pub created: u64,
+    pub(crate) created: u64,
     /// Whether the file held another segment before. Otherwise it is zero-filled.
-    pub recycled: bool,
+    pub(crate) recycled: bool,
 }
 
 /// A batch in the durable prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Durable {
+pub(crate) struct Durable {
     /// Its segment.
-    pub segment: SegmentId,
+    pub(crate) segment: SegmentId,
     /// The slot of its segment.
-    pub slot: u16,
+    pub(crate) slot: u16,
     /// Its offset in the segment, in bytes.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Its bytes.
-    pub span: Span,
+    pub(crate) span: Span,
     /// Entries in it.
-    pub entries: u32,
+    pub(crate) entries: u32,
 }
 
 struct Current {
@@ -173,7 +173,7 @@ impl Writer {
     /// Creates a writer that continues from `tail` in the first segment offered to it. That
     /// segment's header will name the checkpoint `anchor`.
     #[must_use]
-    pub fn new(mut setup: Setup, tail: Tail, anchor: Option<Anchor>) -> Self {
+    pub(crate) fn new(mut setup: Setup, tail: Tail, anchor: Option<Anchor>) -> Self {
         // A batch larger than a segment could never be written.
         setup.batch_bytes_max = setup.batch_bytes_max.min(setup.batch_room());
         let is_large = setup.tail_cache_bytes_max >= 4 * HUGE_BYTES;
@@ -258,7 +258,7 @@ impl Writer {
     }
 
     /// Returns the next write, if group commit and segment switching allow one now.
-    pub fn next_op(&mut self) -> Option<WriteOp> {
+    pub(crate) fn next_op(&mut self) -> Option<WriteOp> {
         if self.poisoned.is_some() || self.stall.is_some() {
             return None;
         }
@@ -381,7 +381,7 @@ impl Writer {
     }
 
     /// Offers the file of a segment. Segments are used in the order they are offered.
-    pub fn offer(&mut self, segment: FreshSegment) {
+    pub(crate) fn offer(&mut self, segment: FreshSegment) {
         self.spares.push_back(segment);
     }
 

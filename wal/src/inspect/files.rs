@@ -63,7 +63,7 @@ impl Files {
 
     /// Returns the directory.
     #[must_use]
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 

@@ -39,7 +39,7 @@ pub struct Batch<'a> {
     /// The segment.
     pub segment: SegmentId,
     /// Its offset in the segment, in bytes.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// Its header.
     pub header: BatchHeader,
     /// Whether a gap precedes it in this segment. Recovery never uses such a batch: it is discarded
@@ -92,7 +92,7 @@ pub struct Gap {
     /// The sequence number of the expected batch.
     pub batch_seq: u64,
     /// Why verification failed.
-    pub fault: Fault,
+    pub(crate) fault: Fault,
     /// Whether this is the newest segment, in which case the gap may be a torn tail.
     pub newest: bool,
 }

@@ -8,7 +8,7 @@ use io_uring::IoUring;
 use io_uring::types::{SubmitArgs, Timespec};
 use rustix::event::{EventfdFlags, eventfd};
 
-use super::{Registered, Wal};
+use super::Wal;
 use crate::config::{Recovered, WalConfig};
 use crate::error::{OpenError, WalError};
 use crate::op::Mark;
@@ -58,7 +58,8 @@ impl Driver {
     }
 
     /// Registers the WAL's files and buffers with the ring; see [`Wal::register`].
-    pub fn register(&mut self, bytes_max: usize) -> Registered {
+    #[cfg(test)]
+    pub(crate) fn register(&mut self, bytes_max: usize) -> super::Registered {
         self.wal.register(&self.ring.submitter(), bytes_max)
     }
 

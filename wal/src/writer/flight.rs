@@ -68,7 +68,7 @@ impl Writer {
 
     /// Returns the next flush, if it would extend the durable prefix and none is in flight. Call it
     /// once per turn, after submitting writes. It covers only writes that have completed.
-    pub fn next_sync(&mut self) -> Option<SyncOp> {
+    pub(crate) fn next_sync(&mut self) -> Option<SyncOp> {
         let oldest = self.unacked.front().filter(|flight| flight.state == State::Written)?;
         if self.syncing.is_some() || self.poisoned.is_some() {
             return None;
@@ -85,7 +85,7 @@ impl Writer {
 
     /// Processes a completion. A failure stops the writer permanently, because the state of the
     /// device is unknown and a retry would be unsafe.
-    pub fn complete(&mut self, completion: Completion) {
+    pub(crate) fn complete(&mut self, completion: Completion) {
         if let Some(sync) = self.syncing.take_if(|sync| sync.id == completion.id) {
             return self.synced(sync, completion.result);
         }
@@ -161,7 +161,7 @@ impl Writer {
 
     /// Returns the next batch of the contiguous durable prefix. Its memory stays in use until it is
     /// released.
-    pub fn pop_durable(&mut self) -> Option<Durable> {
+    pub(crate) fn pop_durable(&mut self) -> Option<Durable> {
         let durable = |flight: &InFlightWrite| flight.state == State::Durable;
         while self.poisoned.is_none() && self.unacked.front().is_some_and(durable) {
             if self.unrecorded_segment().is_some() {
@@ -181,7 +181,7 @@ impl Writer {
     }
 
     /// Stops the writer permanently. The first error is kept.
-    pub fn poison(&mut self, error: WalError) {
+    pub(crate) fn poison(&mut self, error: WalError) {
         self.poisoned.get_or_insert(error);
         // Completed writes that are not acknowledged yet never will be.
         self.unacked.retain(InFlightWrite::is_submitted);

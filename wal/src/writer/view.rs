@@ -47,7 +47,7 @@ impl Writer {
 
     /// Returns the end of the WAL, including writes in flight.
     #[must_use]
-    pub const fn tail(&self) -> Tail {
+    pub(crate) const fn tail(&self) -> Tail {
         self.tail
     }
 
@@ -75,7 +75,7 @@ impl Writer {
 
     /// Returns the number of operations in flight, including segment headers and the flush.
     #[must_use]
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.writing() + usize::from(self.syncing.is_some())
     }
 
@@ -100,7 +100,7 @@ impl Writer {
     /// Returns the bytes left in the active segment and the spares, which can be written even on a
     /// full disk. A batch that does not fit in the rest of a segment wastes that rest.
     #[must_use]
-    pub fn ready_bytes(&self) -> u64 {
+    pub(crate) fn ready_bytes(&self) -> u64 {
         let room = self.setup.batch_room() as u64;
         let rest = self.rest();
         rest + self.spares.len() as u64 * room
@@ -120,7 +120,7 @@ impl Writer {
     /// Returns whether an append of `bytes` fits after all pending batches and still leaves one
     /// spare: the reserve for purging on a full disk.
     #[must_use]
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let mut spares = self.spares.len();
         let mut rest = self.rest();
         let mut place = |len: usize| {
@@ -177,7 +177,7 @@ impl Writer {
 
     /// Returns whether appends are rejected because the WAL is closing or closed.
     #[must_use]
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.closing != Closing::No
     }
 

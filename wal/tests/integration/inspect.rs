@@ -110,7 +110,7 @@ fn a_checkpoint_id_is_not_counted_as_a_group() {
     log.close().unwrap();
     let mut files = Files::open(dir.path()).unwrap();
     let found = stat(&mut files).unwrap();
-    assert!(found.kinds.contains_key(&(wal::record::RecordKind::CheckpointEnd as u8)));
+    assert!(found.kinds.keys().any(|kind| kind_name(*kind) == "CKPT_END"));
     assert_eq!(Vec::from_iter(found.groups.into_keys()), [GroupId(7000)]);
     assert!(tail(&mut files, 10_000).unwrap().0.iter().all(|batch| batch.groups <= 1));
 }
