@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 /// The first wait of a [`Backoff`], before jitter.
-pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
+pub(crate) const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// The longest wait of a [`Backoff`].
-pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The longest wait for a peer that answers, but is not ready to connect.
 const BACKOFF_PENDING_MAX: Duration = Duration::from_millis(100);
 
-/// Exponential reconnect backoff from [`BACKOFF_FIRST`] to [`BACKOFF_MAX`]. Jitter shortens each
-/// wait by up to half, so that connections do not retry in lockstep.
+/// Exponential reconnect backoff from 10 ms to 1 s. Jitter shortens each wait by up to half, so
+/// that connections do not retry in lockstep.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     ceiling: Duration,
@@ -33,7 +33,7 @@ impl Backoff {
         half + Duration::from_nanos(jitter)
     }
 
-    /// Resets the wait to [`BACKOFF_FIRST`]. Call it after a successful connection.
+    /// Resets the wait to the shortest. Call it after a successful connection.
     pub const fn reset(&mut self) {
         self.ceiling = BACKOFF_FIRST;
     }

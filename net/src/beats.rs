@@ -55,7 +55,7 @@ pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// A [`RecordError`] if the body is malformed. Discard all of it.
-pub fn decode_node_message(body: Bytes) -> Result<NodeMessage, RecordError> {
+pub(crate) fn decode_node_message(body: Bytes) -> Result<NodeMessage, RecordError> {
     decode(&body)
 }
 

@@ -130,7 +130,7 @@ impl Bulk {
     ///
     /// # Errors
     /// A [`RecordError`] if the body is malformed. Discard all of it.
-    pub fn decode(mut body: Bytes) -> Result<Self, RecordError> {
+    pub(crate) fn decode(mut body: Bytes) -> Result<Self, RecordError> {
         let kind = FrameKind::Bulk as u8;
         let length = RecordError::Length { kind };
         if body.len() < 8 {

@@ -15,11 +15,11 @@ use raft_core::{
 use crate::error::RecordError;
 
 /// The size of a record header, in bytes.
-pub const RECORD_HEADER_BYTES: usize = 16;
+pub(crate) const RECORD_HEADER_BYTES: usize = 16;
 /// The size of an entry before its data, in bytes.
-pub const ENTRY_HEADER_BYTES: usize = 16;
+pub(crate) const ENTRY_HEADER_BYTES: usize = 16;
 /// The size of an `AppendEntries` payload before its entries, in bytes.
-pub const APPEND_FIXED_BYTES: usize = 40;
+pub(crate) const APPEND_FIXED_BYTES: usize = 40;
 
 /// The kind byte of each record.
 mod kind {

@@ -60,7 +60,7 @@ pub enum FrameError {
     /// The body checksum does not match.
     #[error("frame body checksum mismatch")]
     BodyChecksum,
-    /// The frame exceeds [`crate::FRAME_BYTES_MAX`].
+    /// The frame exceeds the limit of 8 MiB.
     #[error("frame of {bytes} bytes exceeds the 8 MiB limit")]
     TooLarge {
         /// Header and body together, in bytes.

@@ -9,13 +9,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::error::FrameError;
 
 /// The first four bytes of every frame, `FLRD`.
-pub const FRAME_MAGIC: [u8; 4] = *b"FLRD";
+pub(crate) const FRAME_MAGIC: [u8; 4] = *b"FLRD";
 /// The version of the frame format.
-pub const FRAME_VERSION: u16 = 1;
+pub(crate) const FRAME_VERSION: u16 = 1;
 /// The size of a frame header, in bytes.
-pub const FRAME_HEADER_BYTES: usize = 24;
+pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 /// The largest frame, header and body together, in bytes.
-pub const FRAME_BYTES_MAX: usize = 8 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(size_of::<RawHeader>() == FRAME_HEADER_BYTES);
 const _: () = assert!(FRAME_HEADER_BYTES.is_multiple_of(8));
@@ -24,7 +24,7 @@ const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);
 /// The type of a frame's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub enum FrameKind {
+pub(crate) enum FrameKind {
     /// Records of [`crate::codec`], one per message.
     Messages = 1,
     /// A snapshot chunk, its reply or a control message; see [`crate::Bulk`].
@@ -72,15 +72,15 @@ impl RawHeader {
 
 /// A validated frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FrameHeader {
+pub(crate) struct FrameHeader {
     /// The type of the body.
-    pub kind: FrameKind,
+    pub(crate) kind: FrameKind,
     /// The size of the body, in bytes; with the header at most [`FRAME_BYTES_MAX`].
-    pub body_bytes: u32,
+    pub(crate) body_bytes: u32,
     /// How many records the body holds.
-    pub records: u32,
+    pub(crate) records: u32,
     /// The CRC-32C of the body.
-    pub body_crc: u32,
+    pub(crate) body_crc: u32,
 }
 
 impl FrameHeader {
@@ -96,7 +96,7 @@ impl FrameHeader {
     /// Any [`FrameError`] except those about the body and its records. A bad magic number is
     /// reported as soon as one byte differs.
     #[inline(always)]
-    pub fn read(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
         if bytes.first_chunk() != Some(&FRAME_MAGIC) && !FRAME_MAGIC.starts_with(bytes) {
             return Err(FrameError::BadMagic);
         }
@@ -133,7 +133,7 @@ impl FrameHeader {
 ///
 /// # Panics
 /// If `frame` is shorter than a header or longer than [`FRAME_BYTES_MAX`].
-pub fn seal(frame: &mut [u8], kind: FrameKind, records: u32) {
+pub(crate) fn seal(frame: &mut [u8], kind: FrameKind, records: u32) {
     assert!(frame.len() <= FRAME_BYTES_MAX, "frame exceeds the size limit");
     let (front, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
     let mut raw = RawHeader {
@@ -161,7 +161,7 @@ pub(crate) fn sealed_bytes(frames: &[u8]) -> usize {
 ///
 /// # Errors
 /// Any [`FrameError`] except those about records. Discard the rest of `input`.
-pub fn take(input: &mut BytesMut) -> Result<Option<(FrameHeader, Bytes)>, FrameError> {
+pub(crate) fn take(input: &mut BytesMut) -> Result<Option<(FrameHeader, Bytes)>, FrameError> {
     let Some((header, _)) = peek(input)? else {
         return Ok(None);
     };

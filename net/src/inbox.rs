@@ -110,7 +110,7 @@ impl Inbox {
 
     /// Returns the number of buffered bytes not yet decoded.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.len() + self.body.len()
     }
 

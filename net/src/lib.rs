@@ -1,7 +1,7 @@
 //! The transport between shards: framing, handshake, TLS and io_uring sockets.
 //!
-//! The protocol layer has no socket or clock. [`codec`] encodes messages, [`frame`] checksums them,
-//! [`Outbox`] and [`Inbox`] are the two ends of a peer connection, [`session`] runs the
+//! The protocol layer has no socket or clock. [`codec`] encodes messages, [`Outbox`] and [`Inbox`]
+//! carry them in checksummed frames between the two ends of a peer connection, [`Session`] runs the
 //! handshake and [`Backoff`] paces reconnects. `PROTOCOL.md` specifies the wire format.
 //!
 //! [`Sockets`] provides TCP for peers and clients on an io_uring shared with the rest of the shard;
@@ -38,7 +38,6 @@
 pub mod codec;
 #[doc(hidden)]
 pub mod flow;
-pub mod frame;
 #[doc(hidden)]
 pub mod health;
 #[doc(hidden)]
@@ -49,7 +48,6 @@ pub mod log_limiter;
 pub mod prometheus;
 #[doc(hidden)]
 pub mod relay;
-pub mod session;
 #[doc(hidden)]
 pub mod transfers;
 
@@ -58,36 +56,37 @@ mod beats;
 mod blocking;
 mod bulk;
 mod error;
+mod frame;
 mod inbox;
 mod inquiry;
 mod outbox;
 mod pairing;
 mod security;
+mod session;
 mod tcp_info;
 mod tls;
 mod uring;
 mod versions;
 mod watchdog;
 
-pub use backoff::{BACKOFF_FIRST, BACKOFF_MAX, Backoff};
-pub use beats::{decode_node_message, seal_node_message};
+pub use backoff::Backoff;
+pub use beats::seal_node_message;
 pub use blocking::BlockingStream;
 pub use bulk::{
     Answer, Bulk, FEATURE_NODE_MESSAGES, FEATURE_NOTES, FORWARDING_TAG, NODE_MESSAGES_TAG,
     NOTE_BYTES_MAX, PIECE_BYTES_MAX, Piece,
 };
 pub use error::{BindError, FrameError, RecordError, Refusal};
-pub use frame::FRAME_BYTES_MAX;
 #[doc(inline)]
 pub use health::{Impairment, NodeCondition};
 pub use inbox::Inbox;
 pub use inquiry::{inquire, request_join};
 pub use outbox::{Outbox, OutboxLimits};
-pub use pairing::{PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit};
+pub use pairing::shard_counts_fit;
 pub use security::{OpenPeerPort, PortSecurity, expiry_warning};
 pub use session::{
     FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers,
-    REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, in_time, read_hello, validate,
+    REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, read_hello, validate,
 };
 pub use tcp_info::is_closed_by_peer;
 #[doc(hidden)]
@@ -101,5 +100,5 @@ pub use uring::{
     DIALED_KEEPALIVE, DIALED_SILENCE_MAX, OpenSocket, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,
 };
-pub use versions::{NodeVersions, VERSIONS_TAG, next_incarnation};
+pub use versions::{NodeVersions, next_incarnation};
 pub use watchdog::{BUSY_GRACE_TIMEOUTS, BusyNotifier, LoopProgress, Watchdog};

@@ -38,7 +38,6 @@ pub struct Outbox {
     frame_target: usize,
     /// Up to this length of `bytes`, a record needs neither a new frame nor another check.
     unchecked_end: usize,
-    dropped: u64,
 }
 
 impl Outbox {
@@ -52,7 +51,6 @@ impl Outbox {
             frame_records: 0,
             frame_target: FRAME_BYTES_MAX,
             unchecked_end: limits.bytes_max.min(FRAME_BYTES_MAX),
-            dropped: 0,
         }
     }
 
@@ -66,7 +64,7 @@ impl Outbox {
         self.unchecked_end = self.limits.bytes_max.min(self.frame_start + self.frame_target);
     }
 
-    /// Queues a message. Returns false, and counts it in [`Self::dropped`], if it was dropped.
+    /// Queues a message. Returns false if it was dropped.
     ///
     /// An empty outbox accepts a message above its limit, to guarantee progress. A message that
     /// exceeds a frame or is not [encodable](codec::is_encodable) is always dropped.
@@ -110,7 +108,6 @@ impl Outbox {
         let after = self.bytes.len() + FRAME_HEADER_BYTES + record_bytes;
         let full = after > limit && !self.is_empty();
         if !fits_frame || full || !codec::is_encodable(message) {
-            self.dropped += 1;
             return false;
         }
         let frame_bytes = self.bytes.len() - self.frame_start;
@@ -147,18 +144,12 @@ impl Outbox {
 
     /// Returns the number of queued bytes.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Returns the number of messages that [`Self::push`] has dropped.
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped
-    }
-
-    /// Discards queued messages, as after a disconnect. They do not count as dropped.
-    pub fn clear(&mut self) {
+    /// Discards queued messages, as after a disconnect.
+    pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.frame_start = 0;
         self.frame_records = 0;

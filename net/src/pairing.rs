@@ -7,14 +7,14 @@
 use crate::session::Hello;
 
 /// Maximum connections between two nodes with different shard counts.
-pub const PEER_CONNECTIONS_MAX: u64 = 1024;
+pub(crate) const PEER_CONNECTIONS_MAX: u64 = 1024;
 
 /// The position of the bootstrap shard count in [`Hello::features`].
 const BOOTSTRAP_SHIFT: u32 = 16;
 
 /// Returns the number of connections between nodes with these shard counts.
 #[must_use]
-pub const fn connection_count(shards: u32, peer_shards: u32) -> u64 {
+pub(crate) const fn connection_count(shards: u32, peer_shards: u32) -> u64 {
     let (mut divisor, mut rest) = (shards, peer_shards);
     while rest > 0 {
         (divisor, rest) = (rest, divisor % rest);

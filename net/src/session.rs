@@ -5,8 +5,7 @@
 //! the I/O and enforces the timeout with [`in_time`].
 //!
 //! A node accepts on one shard and passes the connection to the shard named in the hello, so the
-//! acceptor's steps are also available separately: [`read_hello`], [`validate`] and
-//! [`encode_hello`].
+//! acceptor's steps are separate functions: [`read_hello`], [`validate`] and [`encode_hello`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use crate::pairing::{connection_count, shard_counts_fit};
 /// The peer protocol version of this release.
 pub const PROTOCOL_VERSION: u32 = 2;
 /// The first eight bytes of a hello.
-pub const HELLO_MAGIC: [u8; 8] = *b"FLRHELLO";
+pub(crate) const HELLO_MAGIC: [u8; 8] = *b"FLRHELLO";
 /// The size of a hello, in bytes.
 pub const HELLO_BYTES: usize = 64;
 /// The time limit for the handshake.
@@ -246,7 +245,7 @@ fn check_incarnation(theirs: &Hello, known: u64) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// [`Refusal::Timeout`] once `elapsed` reaches [`HANDSHAKE_TIMEOUT`].
-pub fn in_time(elapsed: Duration) -> Result<(), Refusal> {
+pub(crate) fn in_time(elapsed: Duration) -> Result<(), Refusal> {
     if elapsed < HANDSHAKE_TIMEOUT { Ok(()) } else { Err(Refusal::Timeout) }
 }
 
@@ -267,10 +266,9 @@ pub enum SessionEvent {
     Established(Hello),
 }
 
-/// One side of one handshake.
+/// The dialing side of one handshake.
 ///
-/// An acceptor that hands its connection to another shard uses [`read_hello`], [`validate`] and
-/// [`encode_hello`] instead.
+/// The acceptor uses [`read_hello`], [`validate`] and [`encode_hello`].
 #[derive(Clone, Debug)]
 pub struct Session {
     own: Hello,
@@ -280,7 +278,6 @@ pub struct Session {
 #[derive(Clone, Debug)]
 enum State {
     Dialing { expect: NodeId, known: u64, hello_sent: bool },
-    Accepting { peers: Peers },
     Established(Hello),
     Refused(Refusal),
 }
@@ -292,7 +289,7 @@ impl Session {
         Self { own, state: State::Dialing { expect, known: 0, hello_sent: false } }
     }
 
-    /// Makes a dialer reject a peer older than `incarnation`. Has no effect on an acceptor.
+    /// Makes the dialer reject a peer older than `incarnation`.
     #[must_use]
     pub fn not_before(mut self, incarnation: u64) -> Self {
         if let State::Dialing { known, .. } = &mut self.state {
@@ -301,14 +298,8 @@ impl Session {
         self
     }
 
-    /// Creates the accepting side, which replies with `own` for the shard that the dialer names.
-    #[must_use]
-    pub const fn accept(own: Hello, peers: Peers) -> Self {
-        Self { own, state: State::Accepting { peers } }
-    }
-
     /// Consumes handshake bytes from `input` and appends bytes to send to `out`. Call it whenever
-    /// data arrives. A dialer first calls it with empty input to produce its hello.
+    /// data arrives. Call it first with empty input to produce the hello.
     ///
     /// # Errors
     /// Any [`Refusal`] except `Certificate` and `Timeout`. Later calls return the same error; close
@@ -352,14 +343,6 @@ impl Session {
                     return Err(Refusal::Shard { theirs: theirs.shard, shards: theirs.shards });
                 }
                 check_incarnation(&theirs, *known)?;
-                Ok(Some(theirs))
-            }
-            State::Accepting { peers } => {
-                let Some(theirs) = read_hello(input)? else {
-                    return Ok(None);
-                };
-                validate(&theirs, &self.own, peers)?;
-                encode_hello(&self.own.answer_to(&theirs), out);
                 Ok(Some(theirs))
             }
             State::Established(theirs) => Ok(Some(*theirs)),

@@ -357,7 +357,7 @@ impl Secure {
 
     /// Queues a `close_notify` for the next [`Self::seal`]. Some clients wait for it before
     /// closing.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         if !self.finished {
             self.connection.send_close_notify();
             self.finished = true;
@@ -366,7 +366,7 @@ impl Secure {
 
     /// Returns whether [`Self::finish`] was called.
     #[must_use]
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.finished
     }
 

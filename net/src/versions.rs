@@ -11,7 +11,7 @@ use crate::session::Hello;
 /// The feature bit with which an inquiry asks for [`NodeVersions`].
 pub(crate) const FEATURE_VERSIONS: u32 = 1 << 9;
 /// The first byte of encoded [`NodeVersions`], which tells it from other control messages.
-pub const VERSIONS_TAG: u8 = 0x56;
+pub(crate) const VERSIONS_TAG: u8 = 0x56;
 
 /// Maximum nodes in a table. The encoding fits in one control message.
 const NODES_MAX: usize = 4096;
@@ -58,7 +58,7 @@ impl NodeVersions {
 
     /// Returns the latest known incarnation of `node`; zero if none.
     #[must_use]
-    pub fn incarnation(&self, node: NodeId) -> u64 {
+    pub(crate) fn incarnation(&self, node: NodeId) -> u64 {
         self.runs.get(&node).map_or(0, |run| run.incarnation)
     }
 

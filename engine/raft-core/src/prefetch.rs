@@ -41,7 +41,7 @@ impl Prefetcher {
 
     /// Starts loading the last element of a list and the place of the next one.
     #[inline(always)]
-    pub fn load_end<T>(self, list: &[T]) {
+    pub(crate) fn load_end<T>(self, list: &[T]) {
         let last = list.as_ptr().wrapping_add(list.len().saturating_sub(1));
         (self.0)(last.cast(), 2 * size_of::<T>());
     }

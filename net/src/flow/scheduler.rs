@@ -189,7 +189,7 @@ impl Scheduler {
     /// Returns whether nothing is queued.
     #[inline]
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.used_queues == 0 && self.outbox.is_empty()
     }
 

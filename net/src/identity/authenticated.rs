@@ -43,7 +43,7 @@ impl AuthenticatedPeers {
 
     /// Returns whether `node` has been seen with the secret or a certificate.
     #[must_use]
-    pub fn contains(&self, node: NodeId) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.has_everyone || self.nodes.contains(&node)
     }
 

@@ -87,12 +87,10 @@ fn a_full_outbox_drops_entries_and_keeps_room_for_votes_and_heartbeats() {
     let limits = OutboxLimits { bytes_max: 1000, reserve_bytes: 100 };
     let mut outbox = Outbox::new(limits);
     while outbox.push(GroupId(1), &append(50)) {}
-    assert_eq!(outbox.dropped(), 1);
     assert!(outbox.bytes() <= limits.bytes_max);
     let vote = Message::PreVote(PreVote { term: Term(2), last: LogId::default() });
     assert!(outbox.push(GroupId(1), &vote));
     while outbox.push(GroupId(1), &heartbeat(1)) {}
-    assert_eq!(outbox.dropped(), 2);
     assert!(outbox.bytes() > limits.bytes_max);
     assert!(outbox.bytes() <= limits.bytes_max + limits.reserve_bytes);
     outbox.clear();
@@ -134,6 +132,6 @@ fn a_snapshot_with_an_invalid_configuration_is_dropped() {
         Message::InstallSnapshot(InstallSnapshot { term: Term(1), snapshot })
     };
     assert!(!outbox.push(GroupId(1), &install(vec![NodeId(2), NodeId(1)])));
-    assert_eq!((outbox.dropped(), outbox.is_empty()), (1, true));
+    assert!(outbox.is_empty());
     assert!(outbox.push(GroupId(1), &install(vec![NodeId(1), NodeId(2)])));
 }

@@ -29,17 +29,12 @@ fn encoded(hello: &Hello) -> BytesMut {
 }
 
 /// The result of node 2 accepting node 1's hello, modified by `change`.
-fn accept(change: impl FnOnce(&mut Hello)) -> Result<SessionEvent, Refusal> {
+fn accept(change: impl FnOnce(&mut Hello)) -> Result<Hello, Refusal> {
     let mut theirs = hello(1);
     change(&mut theirs);
-    let mut out = Vec::new();
-    let mut session = Session::accept(Hello { shard: 0, ..hello(2) }, peers());
-    let event = session.on_bytes(&mut encoded(&theirs), &mut out);
-    assert_eq!(event.is_ok(), !out.is_empty(), "only an accepted hello is answered");
-    if event.is_err() {
-        assert_eq!(session.on_bytes(&mut encoded(&hello(1)), &mut out), event);
-    }
-    event
+    let theirs = read_hello(&mut encoded(&theirs))?.unwrap();
+    validate(&theirs, &Hello { shard: 0, ..hello(2) }, &peers())?;
+    Ok(theirs)
 }
 
 /// The result of node 1 dialing and receiving node 2's hello, modified by `change`.
@@ -47,13 +42,17 @@ fn dial(change: impl FnOnce(&mut Hello)) -> Result<SessionEvent, Refusal> {
     let mut theirs = hello(2);
     change(&mut theirs);
     let mut session = Session::dial(hello(1), NodeId(2)).not_before(10);
-    session.on_bytes(&mut encoded(&theirs), &mut Vec::new())
+    let event = session.on_bytes(&mut encoded(&theirs), &mut Vec::new());
+    if event.is_err() {
+        assert_eq!(session.on_bytes(&mut encoded(&hello(2)), &mut Vec::new()), event);
+    }
+    event
 }
 
 #[test]
 fn the_handshake_completes_byte_by_byte() {
     let mut dialer = Session::dial(hello(1), NodeId(2));
-    let mut acceptor = Session::accept(Hello { shard: 0, ..hello(2) }, peers());
+    let acceptor = Hello { shard: 0, ..hello(2) };
     let (mut to_acceptor, mut to_dialer) = (Vec::new(), Vec::new());
     let mut input = BytesMut::new();
     assert_eq!(dialer.on_bytes(&mut input, &mut to_acceptor), Ok(SessionEvent::Waiting));
@@ -62,10 +61,11 @@ fn the_handshake_completes_byte_by_byte() {
 
     for (at, byte) in to_acceptor.iter().enumerate() {
         input.extend_from_slice(&[*byte]);
-        let event = acceptor.on_bytes(&mut input, &mut to_dialer).unwrap();
-        let whole = at + 1 == HELLO_BYTES;
-        assert_eq!(event != SessionEvent::Waiting, whole);
+        let is_whole = at + 1 == HELLO_BYTES;
+        assert_eq!(read_hello(&mut input), Ok(is_whole.then(|| hello(1))));
     }
+    assert_eq!(validate(&hello(1), &acceptor, &peers()), Ok(()));
+    encode_hello(&acceptor.answer_to(&hello(1)), &mut to_dialer);
     // The reply names the dialer's shard, not the shard the listener runs on.
     assert_eq!(to_dialer[..], encoded(&hello(2))[..]);
     to_dialer.extend_from_slice(b"frames");
@@ -84,7 +84,7 @@ fn the_handshake_completes_byte_by_byte() {
 
 #[test]
 fn the_acceptor_names_every_fault() {
-    assert_eq!(accept(|_| ()), Ok(SessionEvent::Established(hello(1))));
+    assert_eq!(accept(|_| ()), Ok(hello(1)));
     assert_eq!(
         accept(|h| h.protocol_version = 9),
         Err(Refusal::Version { theirs: 9, ours: PROTOCOL_VERSION })

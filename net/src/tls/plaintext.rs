@@ -48,7 +48,7 @@ impl Tls {
 
     /// Returns which peers are also admitted in plaintext.
     #[must_use]
-    pub fn plaintext_policy(&self) -> PlaintextPolicy {
+    pub(crate) fn plaintext_policy(&self) -> PlaintextPolicy {
         self.policy
     }
 
