@@ -100,6 +100,18 @@ impl RangeTable {
         self.version += 1;
     }
 
+    /// Notes where an unknown group starts. Returns `false` if another is known to start there.
+    pub(crate) fn add_start(&mut self, group: GroupId, start: Bytes) -> bool {
+        let Err(index) = self.by_start.binary_search_by(|(other, _)| other.cmp(&start)) else {
+            return false;
+        };
+        self.by_start.insert(index, (start.clone(), group));
+        let earlier = self.starts.insert(group, start);
+        debug_assert!(earlier.is_none(), "a group has one start");
+        self.version += 1;
+        true
+    }
+
     fn remove(&mut self, group: GroupId) {
         self.indexes.remove(&group);
         if let Some(start) = self.starts.remove(&group) {

@@ -93,7 +93,7 @@ impl Agent {
     ) -> Self {
         Self {
             autopilot: autopilot::agent::Agent::new(process),
-            router: router(process, &configured).with_registry(Arc::clone(&registry)),
+            router: router(process, &configured).with_registry(Arc::clone(&registry)).into_scout(),
             courier: Courier::new(!process, Arc::clone(&registry), configured.split_bytes),
             reporter: Reporter::default(),
             checks: Checks::default(),

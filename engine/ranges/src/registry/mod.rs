@@ -14,7 +14,7 @@ mod warnings;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -236,6 +236,8 @@ impl Default for LocalRanges {
 pub struct Registry {
     replicas: Mutex<BTreeMap<GroupId, Weak<Gauges>>>,
     local_ranges: LocalRanges,
+    /// The table of the router that looks for new ranges on all nodes.
+    scouted: Mutex<RangeTable>,
     home: Home,
     agreement: Agreement,
     incidents: Incidents,
@@ -263,6 +265,10 @@ impl Registry {
 
     pub(crate) fn note_bounds(&self, group: GroupId, bounds: Option<&Bounds>) {
         self.local_ranges.0.update(|table| table.learn(GroupId(group.number()), bounds));
+    }
+
+    pub(crate) fn scouted(&self) -> MutexGuard<'_, RangeTable> {
+        lock(&self.scouted)
     }
 
     /// Returns the owner of a key, if that has a replica on this node. Otherwise, any range.

@@ -118,6 +118,8 @@ pub struct Router<T> {
     needs_discovery: bool,
     next_discovery_ms: u64,
     next_new_ranges_ms: u64,
+    /// See [`new_ranges`].
+    is_scout: bool,
     merge_page_bytes: usize,
 }
 
@@ -142,6 +144,7 @@ impl<T> Router<T> {
             needs_discovery: false,
             next_discovery_ms: 0,
             next_new_ranges_ms: 0,
+            is_scout: false,
             merge_page_bytes: MERGE_PAGE_BYTES,
         }
     }
@@ -151,6 +154,11 @@ impl<T> Router<T> {
     pub fn with_registry(self, registry: Arc<Registry>) -> Self {
         self.link.shared().registry = registry;
         self
+    }
+
+    /// Makes it look for new ranges also without work, for all routers with the same registry.
+    pub(crate) fn into_scout(self) -> Self {
+        Self { is_scout: true, ..self }
     }
 
     /// Has `waker` woken when a watched key may have changed. The router must then be polled.
@@ -194,9 +202,12 @@ impl<T> Router<T> {
             shared.has_reached_cluster = shared.has_reached_cluster || !is_isolated(view);
             shared.set_clocks(now_ms, unix_ms);
             feeds::receive(shared);
-            if now_ms >= self.next_new_ranges_ms && self.has_work() {
+            if now_ms >= self.next_new_ranges_ms && (self.is_scout || self.has_work()) {
                 self.next_new_ranges_ms = now_ms + new_ranges::INTERVAL_MS;
                 self.needs_discovery |= new_ranges::learn_local(shared, view);
+            }
+            if self.is_scout && shared.registry.scouted().version() != shared.table.version() {
+                shared.registry.scouted().clone_from(&shared.table);
             }
         }
         heartbeats::send_due(&self.link);
