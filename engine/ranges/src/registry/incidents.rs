@@ -18,7 +18,8 @@ const UNREADABLE_MS: u64 = 10_000;
 
 /// For a damaged replica that its range cannot do without.
 const REMEDY: &str = "it is rebuilt once the other voters are a running majority, and one is \
-                      intact. Start the nodes that are down, or restore a backup if none is intact";
+                      intact and up to date. Start the nodes that are down, or restore a backup if \
+                      none can catch up";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -1,23 +1,37 @@
 //! A router whose ranges are scripted.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{NodeId, NodeSpec, NodeView, Op};
+use bytes::Bytes;
+use engine::procedure::Request;
+use engine::{GroupId, GroupSpec, NodeId, NodeSpec, NodeView, Op};
 
-use super::Router;
+use super::{Maintenance, Router};
+use crate::bounds::{Bounds, FIRST_RANGE};
 use crate::client::Client;
 use crate::kv::{Command, KeyValue};
-use crate::wire::{self, BatchReply, Conflict, Response};
+use crate::registry::{RangeInfo, Registry};
+use crate::wire::{self, BatchReply, Condition, Conflict, Query, Response};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const UNIX_MS: u64 = 1_700_000_000_000;
+const SECOND_RANGE: GroupId = GroupId(3);
+
+/// Returns the view of node 1, which is connected to nodes 2 and 3. They have two ranges.
+fn view() -> NodeView {
+    let (nodes, peer_addr) = ([1, 2, 3].map(NodeId), (Ipv4Addr::LOCALHOST, 7).into());
+    let specs = nodes.map(|id| NodeSpec { id, peer_addr, client_addr: None });
+    let groups = [FIRST_RANGE, SECOND_RANGE].map(|id| GroupSpec { id, replicas: nodes.to_vec() });
+    let view = NodeView::new(nodes[0], 9, specs.to_vec(), groups.to_vec(), 1, None);
+    nodes[1..].iter().for_each(|node| view.note_connected(*node, true));
+    view
+}
 
 /// Returns how often a waiting command is logged, if its first attempt gets `response`.
 fn attempts(response: Response, is_dropped: bool) -> usize {
-    let peer_addr = (Ipv4Addr::LOCALHOST, 7).into();
-    let spec = NodeSpec { id: NodeId(1), peer_addr, client_addr: None };
-    let view = NodeView::new(NodeId(1), 9, vec![spec], Vec::new(), 1, None);
+    let view = view();
     let ((client, inbox), mut router) =
         (Client::<KeyValue>::detached(TIMEOUT), Router::new(1, TIMEOUT));
     let mut pending = Some(client.write_when_ready("a", Command::Delete, TIMEOUT));
@@ -45,4 +59,66 @@ fn a_dropped_waiting_command_is_not_repeated_after_a_lock_or_a_redirect() {
     };
     assert_eq!([attempts(locked(), false), attempts(Response::Moved, false)], [2, 2]);
     assert_eq!([attempts(locked(), true), attempts(Response::Moved, true)], [1, 1]);
+}
+
+#[test]
+fn the_first_request_of_a_router_goes_to_a_range_that_only_the_scout_has_asked() {
+    let (view, registry) = (view(), Arc::<Registry>::default());
+    let mut scout = Router::<()>::new(1, TIMEOUT).with_registry(Arc::clone(&registry)).into_scout();
+    let mut first = Bounds::default();
+    let second = first.split_off("m".into(), SECOND_RANGE);
+    for (ticket, group, _) in scout.poll(&view, 0, UNIX_MS) {
+        let bounds = Some(if group == FIRST_RANGE { first.clone() } else { second.clone() });
+        let info = RangeInfo { bounds, ..RangeInfo::default() };
+        scout.outcome(ticket, Ok(wire::encode(&info).into()));
+    }
+    assert!(scout.poll(&view, 60_000, UNIX_MS).is_empty());
+
+    let (client, inbox) = Client::<KeyValue>::detached(TIMEOUT);
+    let (mut router, _pending) =
+        (Router::new(2, TIMEOUT).with_registry(registry), client.put("z", "1"));
+    inbox.deliver(&mut router);
+    let requests = router.poll(&view, 60_000, UNIX_MS);
+    assert!(matches!(requests[..], [(_, SECOND_RANGE, Op::Write(_))]), "{requests:?}");
+}
+
+/// Returns whether node 1 may stop its replica, which knows of commits up to index 57. That of node
+/// 3 is damaged too, and that of node 2 has `applied` this index.
+fn may_stop(applied: u64) -> bool {
+    let (view, mut router) = (view(), Router::new(1, TIMEOUT));
+    let answers = [
+        (1, Condition::Rebuilding, 57),
+        (2, Condition::Intact, applied),
+        (3, Condition::Damaged, 57),
+    ];
+    let answer = |op: Op| {
+        let asks = |node, query: Query| {
+            let (_, asking) =
+                Request::read_on(NodeId(node), FIRST_RANGE, query.encode()).route(&view);
+            format!("{asking:?}") == format!("{op:?}")
+        };
+        answers.iter().find_map(|(node, condition, applied)| match &op {
+            Op::Admin(_) => Some(Bytes::from(
+                "group=2 leads=0 leader=3 established=0 stopped=0 term=4 commit=57 applied=57 \
+                 last=57 epoch=0 voters=1,2,3 outgoing= learners= demoted= leaving=0 peers=",
+            )),
+            _ if asks(*node, Query::Condition) => Some(wire::encode(condition).into()),
+            _ => asks(*node, Query::Applied).then(|| wire::encode(applied).into()),
+        })
+    };
+    router.maintain(FIRST_RANGE, Maintenance::ConfirmStop, ());
+    for now_ms in (0..10_000).step_by(10) {
+        for (ticket, _, op) in router.poll(&view, now_ms, UNIX_MS + now_ms) {
+            answer(op).into_iter().for_each(|reply| router.outcome(ticket, Ok(reply)));
+        }
+        if let Some(((), completion)) = router.take_finished().pop() {
+            return completion.failure().is_none();
+        }
+    }
+    panic!("the job does not end")
+}
+
+#[test]
+fn a_damaged_replica_stops_only_once_an_intact_one_has_caught_up() {
+    assert_eq!([24, 57].map(may_stop), [false, true]);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::{GroupId, NodeId, Op};
+use engine::{AdminStep, GroupId, NodeId, Op};
 
 use super::link::Link;
 use super::survey::{Answers, Survey};
@@ -11,7 +11,7 @@ use crate::error::Failure;
 use crate::plant::Plant;
 use crate::wire::{self, Condition, Digest, Entry, Query};
 
-/// The pauses before each attempt to get the digests. Followers apply an entry after their leader.
+/// The pauses before each question about an entry. Followers apply it after their leader.
 const PAUSES_MS: [u64; 6] = [20, 100, 200, 400, 800, 1600];
 /// The pause between two entries of a sweep, which leaves the range to its clients.
 const SWEEP_PAUSE_MS: u64 = 10;
@@ -72,8 +72,8 @@ fn digest_of(answer: &Bytes) -> Option<Digest> {
     wire::decode::<Option<Digest>>(answer).flatten()
 }
 
-/// Succeeds if a majority of the voters keeps running, and one of those can send a snapshot. The
-/// caller's replica must already report that it is being rebuilt.
+/// Succeeds if a majority of the voters keeps running, and one of those is intact and up to date.
+/// The caller's replica must already report that it is being rebuilt.
 pub(super) async fn confirm_stop(link: &Link, group: GroupId) -> Result<(), Failure> {
     let answers = link.ask_voters(Survey::new(group, Query::Condition.encode())).await?;
     let may_stop = match answers.has_voters() {
@@ -102,7 +102,29 @@ async fn can_spare_replica(
             answers.busy().iter().filter_map(|it| wire::decode(nodes.by_node().get(it)?));
         running.extend(conditions.filter(|it: &Condition| *it == Condition::Damaged));
     }
-    Ok(answers.is_majority(running.len()) && running.contains(&Condition::Intact))
+    let is_intact = |(_, answer): &(_, &Bytes)| wire::decode(answer) == Some(Condition::Intact);
+    let intact = Vec::from_iter(answers.by_node().iter().filter(is_intact).map(|(node, _)| *node));
+    if !answers.is_majority(running.len()) || intact.is_empty() {
+        return Ok(false);
+    }
+    has_any_caught_up(link, group, &intact).await
+}
+
+/// Returns whether one of `nodes` has applied the entries that the local replica knows to be
+/// committed. One that lags may need a snapshot, which no damaged replica can send.
+async fn has_any_caught_up(link: &Link, group: GroupId, nodes: &[NodeId]) -> Result<bool, Failure> {
+    let status = AdminStep::status();
+    let outcome = link.request(group, Op::Admin(Box::new(status.op().clone()))).await?;
+    let own = status.decode(outcome).map_err(|error| Failure::Unavailable(error.to_string()))?;
+    for pause_ms in PAUSES_MS {
+        link.sleep(pause_ms, "no intact replica has caught up").await?;
+        let answers = link.ask_voters(Survey::new(group, Query::Applied.encode())).await?;
+        let applied = |node| wire::decode::<u64>(answers.by_node().get(node)?);
+        if nodes.iter().filter_map(applied).any(|index| index >= own.commit.0) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn describe<'a>(sides: impl Iterator<Item = &'a Vec<(NodeId, Digest)>>, index: u64) -> String {

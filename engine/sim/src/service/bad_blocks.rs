@@ -13,9 +13,13 @@ use super::ServiceEvent;
 use super::damage::{Damage, PREFIX_BYTES, items};
 use crate::boot::SharedNode as _;
 use crate::cluster::Cluster;
+use crate::{NANOS_PER_MS, Nanos};
 
 /// The longest time for which all reads of all nodes fail.
 const OUTAGE_MS: u64 = 2000;
+
+/// A replica that can catch up has done so this long after the last fault.
+const CATCH_UP_TIME: Nanos = 20_000 * NANOS_PER_MS;
 
 thread_local! {
     static IS_CHECKING: Cell<bool> = const { Cell::new(false) };
@@ -202,6 +206,35 @@ impl Cluster {
             }
         }
         self.service_mut().repairs = repairs;
+        if self.healed.is_some_and(|healed| self.now > healed + CATCH_UP_TIME) {
+            self.end_if_beyond_repair();
+        }
+    }
+
+    /// Ends the run if only damaged states have some entries of a range. The intact replica was
+    /// away while the logs dropped those, so it takes a backup. No repair may have made that worse.
+    fn end_if_beyond_repair(&mut self) {
+        let Some(spared) = self.service().settings.victim.map(|victim| victim.node) else { return };
+        let is_lost = |group: &GroupId| {
+            let processes = &self.service().processes;
+            let Some(intact) = processes.get(&spared) else { return false };
+            let Ok((applied, _)) = intact.store().stored_state(*group) else { return false };
+            (0..self.plan.nodes).filter(|node| *node != spared).all(|node| {
+                let host = self.nodes[self.plan.place_of(node, *group)].host.as_ref();
+                host.is_some_and(|host| applied.next() < host.log.first(*group))
+                    && processes.get(&node).is_some_and(|it| !it.store().is_readable(*group))
+            })
+        };
+        let Some(lost) = self.groups().into_iter().find(is_lost) else { return };
+        if let Some((node, _)) = self.service().repairs.stopped.iter().find(|it| it.1 == lost) {
+            return self.fail(format!(
+                "Repair Keeps Quorum: node {} has stopped its replica of group {lost}, although \
+                 the intact one cannot catch up",
+                node + 1
+            ));
+        }
+        self.count("damage", "runs ended without an intact replica that can catch up", true);
+        self.end();
     }
 
     fn has_stopped(&self, node: usize, group: GroupId) -> bool {
