@@ -28,6 +28,7 @@ mod shrink;
 mod shutdown;
 mod sleep;
 mod snapshots;
+pub(crate) mod sync_delay;
 mod task_io;
 pub(crate) mod tasks;
 mod time;
@@ -53,6 +54,7 @@ use self::phases::{Phase, PhaseClock};
 use self::shrink::WalShrinker;
 use self::shutdown::{EndGuard, Shutdown};
 use self::sleep::Pacing;
+use self::sync_delay::DelayedSyncs;
 use self::work::Work;
 use self::yielding::YieldPolicy;
 use crate::api::reply::{Caller, ReplyTo, Request};
@@ -89,6 +91,8 @@ pub(crate) struct Host {
     /// Dropped while the WAL still locks the data directory.
     disk: Option<Box<dyn DiskWorkers>>,
     wal: ShardLog,
+    /// In a test cluster.
+    delayed_syncs: Option<Box<DelayedSyncs>>,
     /// With on-disk state machines.
     shrinker: Option<WalShrinker>,
     sockets: Sockets,
@@ -311,7 +315,7 @@ impl Host {
             // Reads are served while this input is parsed, so the clock must be read behind it.
             self.advance_raft_time(Instant::now());
         }
-        let durable = self.wal.durable().0;
+        let durable = self.durable_position(now);
         if std::mem::replace(&mut self.work.durable, durable) != durable {
             self.work.timings.durable(durable, now, &self.metrics.stages);
             self.note_disk_progress(durable, now);

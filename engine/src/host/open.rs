@@ -21,6 +21,7 @@ use super::repair::NodeRepair;
 use super::shrink::WalShrinker;
 use super::shutdown::{EndGuard, Shutdown};
 use super::sleep::Pacing;
+use super::sync_delay::SyncDelays;
 use super::tasks::Scheduler;
 use super::time::SLICE;
 use super::yielding::YieldPolicy;
@@ -66,6 +67,8 @@ pub(crate) struct Application {
     pub(crate) join_requests: Option<SyncSender<Hello>>,
     /// The embedder's code does not call glommio.
     pub(crate) is_glommio_optional: bool,
+    /// Set in a test cluster.
+    pub(crate) sync_delays: Option<SyncDelays>,
 }
 
 /// The inputs of a shard's thread.
@@ -248,6 +251,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         shard,
         ring,
         wal,
+        delayed_syncs: application.sync_delays.map(|it| it.of_shard(config.node, index)),
         shrinker: disk.is_some().then(|| WalShrinker::new(config.segment_bytes, recovered.bytes)),
         sockets,
         handshakes: Handshakes::new(cluster, tls, join_requests),

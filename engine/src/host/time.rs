@@ -90,6 +90,10 @@ impl Host {
             }
             false => self.next_timer(),
         };
+        let timers = match &self.delayed_syncs {
+            None => timers,
+            Some(delayed) => earliest([timers, delayed.next_deadline()]),
+        };
         let due = earliest([
             timers,
             self.wal.next_deadline(),

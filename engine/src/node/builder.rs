@@ -21,6 +21,7 @@ use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::Mesh;
 use crate::host::open::{Application, own_hello};
 use crate::host::repair::NodeRepair;
+use crate::host::sync_delay::SyncDelays;
 use crate::io::disk::SharedStore;
 use crate::io::versions::KnownVersions;
 use crate::io::{cluster, identity, incarnations, log, ring, runtime};
@@ -41,6 +42,7 @@ pub struct EngineBuilder {
     /// The peer and client addresses to bind.
     listen: Option<(SocketAddr, SocketAddr)>,
     peer_listener: Option<TcpListener>,
+    sync_delays: Option<SyncDelays>,
     own_addrs: Option<OwnAddrs>,
     addresses: Option<Addresses>,
     subscribers: Vec<Subscriber>,
@@ -160,9 +162,9 @@ impl EngineBuilder {
         Self { addresses: Some(addresses), ..builder }
     }
 
-    /// Accepts peers on `socket` instead of binding the peer address.
-    pub(super) fn peer_listener(self, socket: TcpListener) -> Self {
-        Self { peer_listener: Some(socket), ..self }
+    /// Accepts peers on `socket` instead of binding the peer address, and delays the WAL's syncs.
+    pub(super) fn in_test_cluster(self, socket: TcpListener, delays: SyncDelays) -> Self {
+        Self { peer_listener: Some(socket), sync_delays: Some(delays), ..self }
     }
 
     /// Like [`Engine::event_stream`], but includes the events during the start, such as the first
@@ -299,6 +301,7 @@ impl EngineBuilder {
             listeners,
             listen,
             peer_listener,
+            sync_delays,
             own_addrs,
             addresses,
             subscribers,
@@ -405,6 +408,7 @@ impl EngineBuilder {
             leaders,
             join_requests,
             is_glommio_optional,
+            sync_delays,
         };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
         if let Some(auto_join) = auto_join {
@@ -429,6 +433,7 @@ impl Engine {
             listeners: Vec::new(),
             listen: None,
             peer_listener: None,
+            sync_delays: None,
             own_addrs: None,
             addresses: None,
             subscribers: Vec::new(),

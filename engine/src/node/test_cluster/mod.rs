@@ -18,6 +18,7 @@ use crate::api::admin_step::AdminStep;
 use crate::api::config::EngineConfig;
 use crate::api::report::GroupReport;
 use crate::api::view::{GroupSpec, NodeSpec};
+use crate::host::sync_delay::SyncDelays;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -47,6 +48,7 @@ fn awaits_first_entry(reports: &Reports) -> bool {
 pub struct TestCluster {
     engines: BTreeMap<NodeId, Engine>,
     network: Network,
+    sync_delays: SyncDelays,
     founders: Vec<NodeId>,
     groups: u64,
     dir: PathBuf,
@@ -74,6 +76,7 @@ impl TestCluster {
         let mut cluster = Self {
             engines: BTreeMap::new(),
             network: Network::default(),
+            sync_delays: SyncDelays::default(),
             founders: (1..=nodes).map(NodeId).collect(),
             groups,
             dir: dir.into(),
@@ -141,7 +144,7 @@ impl TestCluster {
         });
         let listener = net::bind_listener(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
         self.network.attach(node, listener.local_addr()?);
-        let started = builder.peer_listener(listener).start();
+        let started = builder.in_test_cluster(listener, self.sync_delays.clone()).start();
         self.engines.insert(node, started.inspect_err(|_| self.network.detach(node))?);
         Ok(())
     }
@@ -169,6 +172,17 @@ impl TestCluster {
     /// Delays all traffic between nodes by half of `round_trip` in each direction.
     pub fn set_round_trip(&self, round_trip: Duration) {
         self.network.set_latency(round_trip / 2);
+    }
+
+    /// Delays every WAL sync of every node by a random time of up to `longest`, also after a
+    /// restart. That exposes races, such as a quorum that stores an entry before its leader does.
+    /// Zero ends the delays.
+    ///
+    /// The seed fixes each shard's series of delays. Threads still run in any order, so it makes a
+    /// failure more likely to recur, but not certain to. Delays near the election timeout cause
+    /// elections.
+    pub fn delay_wal_syncs(&self, seed: u64, longest: Duration) {
+        self.sync_delays.set(seed, longest);
     }
 
     /// Ends the partition.

@@ -3,9 +3,13 @@
 use engine::{
     AdminError, AdminStepError, ClusterAdminError, ConfChange, ConfStep, RequestError, UnsafeChange,
 };
+use test_support::settings::seed;
 
 use super::faults::in_memory;
 use super::*;
+
+/// Lets the followers often store a change before its leader does.
+const LONGEST_SYNC_DELAY: Duration = Duration::from_millis(30);
 
 fn voters(client: &Client) -> Vec<Vec<u64>> {
     let seen = client.cluster_admin(TIMEOUT).observe().unwrap();
@@ -50,6 +54,7 @@ fn observing_on_a_shard_is_refused() {
 #[test]
 fn one_call_replaces_a_dead_node_or_the_calling_node() {
     let mut cluster = Cluster::new(in_memory);
+    cluster.nodes.delay_wal_syncs(seed(0), LONGEST_SYNC_DELAY);
     let admin = cluster.client(2).cluster_admin(TIMEOUT);
     cluster.client(1).write(GROUP, "").wait().unwrap();
     assert!(matches!(admin.remove_node(NodeId(3)), Err(ClusterAdminError::NotDrained(..))));
