@@ -130,6 +130,12 @@ impl<S: Service> TestCluster<S> {
         self.engines.set_round_trip(round_trip);
     }
 
+    /// Delays every WAL sync by a random time of up to `longest`, like
+    /// [`engine::TestCluster::delay_wal_syncs`].
+    pub fn delay_wal_syncs(&self, seed: u64, longest: Duration) {
+        self.engines.delay_wal_syncs(seed, longest);
+    }
+
     /// Puts the wall clock by which a node orders and expires requests ahead of the system's, until
     /// it stops. Panics if the node is not running.
     pub fn set_clock_ahead(&self, node: u64, ahead: Duration) {
