@@ -1,12 +1,13 @@
-//! The causes of [`RequestError::Busy`](crate::RequestError::Busy).
+//! The causes of [`RequestError::Busy`].
 //!
-//! Each cause has its own retry delay. The delay is all that the error carries, in the released API
-//! and between nodes, so it also identifies the cause.
+//! Each cause has its own retry delay. The delay is all that the error carries, also between nodes,
+//! so it identifies the cause. Only this file converts between the two.
 
 use std::time::Duration;
 
-/// The reason a request was refused as busy. Returned by
-/// [`RequestError::busy_cause`](crate::RequestError::busy_cause).
+use super::request::RequestError;
+
+/// The reason a request was refused as busy. Returned by [`RequestError::busy_cause`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BusyCause {
@@ -22,7 +23,12 @@ pub enum BusyCause {
 }
 
 impl BusyCause {
-    pub(crate) const fn retry_after(self) -> Duration {
+    /// Returns the error with this cause.
+    pub(crate) const fn error(self) -> RequestError {
+        RequestError::Busy { retry_after: self.retry_after() }
+    }
+
+    const fn retry_after(self) -> Duration {
         Duration::from_millis(match self {
             Self::Requests => 5,
             Self::WalBacklog => 6,

@@ -50,8 +50,7 @@ impl Host {
             let follows = || !is_client && (groups.contains(&number) || may_share_group());
             if slice.is_some_and(|slice| slice.is_spent()) && (runs_at_once || follows()) {
                 if is_client && postponed.len() >= POSTPONED_MAX {
-                    let busy =
-                        RequestError::Busy { retry_after: BusyCause::Requests.retry_after() };
+                    let busy = BusyCause::Requests.error();
                     self.with_shard(|_, io| io.reply(request.reply_to, Err(busy)));
                     continue;
                 }

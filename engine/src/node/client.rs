@@ -12,6 +12,7 @@ use raft_core::GroupId;
 use wal::scrub::ScrubConfig;
 
 use crate::api::admin::AdminOp;
+use crate::api::busy::BusyCause;
 use crate::api::cut::follower_read;
 use crate::api::reply::{ClientReply, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
@@ -215,9 +216,7 @@ impl Client {
         let message = ShardMessage::Request(request, Instant::now());
         let refused = match self.mesh.send(self.view.shard_of(group), message) {
             Ok(()) => None,
-            Err(SendError::Full(message)) => {
-                Some((message, RequestError::Busy { retry_after: Duration::from_millis(5) }))
-            }
+            Err(SendError::Full(message)) => Some((message, BusyCause::Requests.error())),
             Err(SendError::Ended(message)) => Some((message, RequestError::Stopped)),
         };
         if let Some((ShardMessage::Request(request, _), error)) = refused

@@ -102,8 +102,7 @@ impl SessionClient {
                     return Next::Continue;
                 }
                 // Other sessions fill the table faster than this one can use its record.
-                let retry_after = BusyCause::Requests.retry_after();
-                Next::Retry(SessionError::NotApplied(RequestError::Busy { retry_after }))
+                Next::Retry(SessionError::NotApplied(BusyCause::Requests.error()))
             }
             _ => Next::Finish(Err(SessionError::MalformedReply)),
         }

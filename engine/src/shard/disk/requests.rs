@@ -17,7 +17,6 @@ use crate::shard::apply::backlog::Backlog;
 use crate::shard::forward::Forwarding;
 use crate::shard::leadership::Leadership;
 use crate::shard::replication::persist::weight;
-use crate::shard::requests::BUSY_RETRY;
 use crate::shard::{Context, Effects, Shard};
 
 /// All queues of a shard share this many times the limit of one.
@@ -437,7 +436,9 @@ impl<S: Storage> Shard<S> {
         let reads = std::mem::take(&mut replica.reads_asked).into_iter().flat_map(|it| it.reads);
         let reads = self.pipelines.hold_reads(&self.ctx, group, reads);
         self.give_up(group, Term(u64::MAX), io);
-        reads.into_iter().for_each(|read| self.refuse(group, read.reply_to, BUSY_RETRY, io));
+        reads
+            .into_iter()
+            .for_each(|read| self.refuse(group, read.reply_to, BusyCause::Requests, io));
     }
 
     /// Fails the requests that wait for the state machine.
@@ -451,7 +452,7 @@ impl<S: Storage> Shard<S> {
 
     pub(super) fn fail_disk_reads(&mut self, group: GroupId, io: &mut impl Effects) {
         let refusal = match self.disk.outages.refusal(group) {
-            Some(cause) => RequestError::Busy { retry_after: cause.retry_after() },
+            Some(cause) => cause.error(),
             None => RequestError::Stopped,
         };
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };

@@ -11,12 +11,12 @@ use raft_core::{GroupId, Storage};
 use super::origin::ATTEMPT_TIMEOUTS;
 use super::wire::{Body, ForwardingError, Record};
 use super::{CONGESTED_BYTES, Forwarding, Link};
+use crate::api::busy::BusyCause;
 use crate::api::codec::consume;
 use crate::api::cut::{CutRequest, is_address};
 use crate::api::limits::soft_output_limit;
 use crate::api::reply::{Access, Forwarded};
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::shard::requests::BUSY_RETRY;
 use crate::shard::{Context, Effects, Shard};
 
 /// A reply of this size takes over a millisecond at 100 Mbit/s.
@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// A stream of up to this size is exempt from the shard's output limits, so that slow clients and
 /// other links cannot starve it.
 const EXEMPT_BYTES: usize = 1 << 20;
-const BUSY: RequestError = RequestError::Busy { retry_after: BUSY_RETRY };
+const BUSY: RequestError = BusyCause::Requests.error();
 
 #[derive(Debug)]
 pub(super) struct LargeReplies {

@@ -25,8 +25,8 @@ pub use self::wire::ForwardingError;
 use self::wire::{Body, CHUNK_BYTES, PAYLOAD_BYTES_MAX, Record};
 use super::reads::leases::LeaseMessage;
 use super::replicas::replica::Replica;
-use super::requests::BUSY_RETRY;
 use super::{Context, Effects, Part, Shard, earliest};
+use crate::api::busy::BusyCause;
 use crate::api::codec::consume;
 use crate::api::cut::is_address;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Request};
@@ -405,7 +405,12 @@ impl<S: Storage> Shard<S> {
                 // After a panic it may be a packet, which `restamp` must not get.
                 if is_congested && !from.access.is_read() || is_packet.is_none() {
                     self.ctx.requests += 1;
-                    return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
+                    return self.refuse(
+                        from.group,
+                        ReplyTo::Forwarded(from),
+                        BusyCause::Requests,
+                        io,
+                    );
                 }
                 let kind = discriminant(&op);
                 let Some(restamped) = self.ctx.panics.query(*id, || machine.restamp(op, unix_ms))

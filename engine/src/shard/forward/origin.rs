@@ -21,7 +21,6 @@ use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
-use crate::shard::requests::BUSY_RETRY;
 use crate::shard::requests::deferred::DEFERRAL_TIMEOUTS;
 use crate::shard::{Context, Effects, Shard, earliest};
 
@@ -157,7 +156,7 @@ impl<S: Storage> Shard<S> {
             && (origin.bytes > budget.saturating_mul(2) || has_requests())
             && (!reply_to.is_mail() || reply_to.is_datagram())
         {
-            return self.refuse(group, reply_to, BUSY_RETRY, io);
+            return self.refuse(group, reply_to, BusyCause::Requests, io);
         }
         origin.bytes += HEADER_BYTES + op.queued_bytes();
         let waiting = &mut origin.streams.entry(group).or_default().waiting;
@@ -308,7 +307,7 @@ impl<S: Storage> Shard<S> {
     #[cold]
     fn refuse_postponed(&mut self, group: GroupId, read: Queued, io: &mut impl Effects) {
         self.ctx.metrics.requests_refused.add(1);
-        self.finish_forwarded(group, read, Err(RequestError::Busy { retry_after: BUSY_RETRY }), io);
+        self.finish_forwarded(group, read, Err(BusyCause::Requests.error()), io);
     }
 
     /// Returns when the stream must be advanced again, or `None` if it is empty.

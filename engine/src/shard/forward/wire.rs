@@ -157,7 +157,7 @@ fn encode_error(error: RequestError) -> (u8, u64, u64) {
         RequestError::Busy { retry_after } => (5, retry_after.as_millis() as u64, 0),
         RequestError::TooLarge => (6, 0, 0),
         RequestError::TooNew { node } => (7, node.0, 0),
-        // Versions without code 10 read snapshot files too, but send no admin requests.
+        // The receiver cannot tell these two apart; see `AdminStep::on`.
         RequestError::Stopped | RequestError::Refused(AdminError::NoSnapshot) => (8, 0, 0),
         RequestError::Refused(error) => {
             let [number, operand] = error.encode();

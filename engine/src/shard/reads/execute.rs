@@ -1,20 +1,17 @@
 //! Runs one read on the state machine, and replies to it or refuses it.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use raft_core::{GroupId, Storage};
 
+use crate::api::busy::BusyCause;
 use crate::api::read_progress::ReadProgress;
 use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::request::RequestError;
 use crate::shard::apply::backlog::SuspendedRead;
 use crate::shard::replicas::replica::WaitingRead;
-use crate::shard::requests::BUSY_RETRY;
+use crate::shard::requests::OVER_LIMIT;
 use crate::shard::{Effects, Shard};
 
-/// The retry delay for a read refused as busy.
-const ANSWERS_RETRY: Duration = Duration::from_millis(10);
 /// Capacity retained in the reply buffer, in bytes.
 const SCRATCH_MAX: usize = 1 << 20;
 
@@ -135,7 +132,7 @@ impl<S: Storage> Shard<S> {
             false => self.budget.read_reply_bytes > self.ctx.limits.read_reply_bytes_max,
         };
         if is_busy {
-            return self.refuse(group, to, BUSY_RETRY, io);
+            return self.refuse(group, to, BusyCause::Requests, io);
         }
         if self.ctx.is_on_disk {
             return self.start_disk_read(group, query, to, io);
@@ -155,7 +152,7 @@ impl<S: Storage> Shard<S> {
     fn refuse_read(&mut self, group: GroupId, read: WaitingRead, io: &mut impl Effects) {
         match self.ctx.write_after(group, &read) {
             Some(id) => self.reject(group, read.reply_to, RequestError::Uncertain { id }, io),
-            None => self.refuse(group, read.reply_to, ANSWERS_RETRY, io),
+            None => self.refuse_with(group, read.reply_to, OVER_LIMIT, io),
         }
     }
 }

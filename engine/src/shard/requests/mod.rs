@@ -27,8 +27,9 @@ use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
-/// The retry delay for a request refused because of a byte limit.
-pub(super) const BUSY_RETRY: Duration = BusyCause::Requests.retry_after();
+/// The error of a request beyond the limit on their number, or a read beyond that on reply bytes.
+pub(super) const OVER_LIMIT: RequestError =
+    RequestError::Busy { retry_after: Duration::from_millis(10) };
 
 impl<S: Storage> Shard<S> {
     /// Accepts a request for a group of this shard.
@@ -51,7 +52,7 @@ impl<S: Storage> Shard<S> {
             && self.ctx.requests - requests_max
                 > self.deferred.len() + self.forwarding.deferred_elsewhere()
         {
-            return self.refuse(request.group, request.reply_to, Duration::from_millis(10), io);
+            return self.refuse_with(request.group, request.reply_to, OVER_LIMIT, io);
         }
         match request.op {
             Op::Admin(op) => self.admin(request.group, *op, request.reply_to, io),
@@ -75,15 +76,28 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Refuses a request as busy.
     #[cold]
     pub(crate) fn refuse(
         &mut self,
         group: GroupId,
         to: ReplyTo,
-        retry_after: Duration,
+        cause: BusyCause,
+        io: &mut impl Effects,
+    ) {
+        self.refuse_with(group, to, cause.error(), io);
+    }
+
+    /// Like [`Self::refuse`], with an error that has another delay.
+    #[cold]
+    pub(super) fn refuse_with(
+        &mut self,
+        group: GroupId,
+        to: ReplyTo,
+        error: RequestError,
         io: &mut impl Effects,
     ) {
         self.ctx.metrics.requests_refused.add(1);
-        self.reject(group, to, RequestError::Busy { retry_after }, io);
+        self.reject(group, to, error, io);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raft_core::{GroupId, Storage, Tick};
 
-use super::BUSY_RETRY;
+use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::shard::replicas::replica::Parked;
@@ -78,7 +78,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if self.parking.bytes > op.share_of(self.ctx.limits.parked_bytes_max) {
-            return self.refuse(group, reply_to, BUSY_RETRY, io);
+            return self.refuse(group, reply_to, BusyCause::Requests, io);
         }
         let until = until.unwrap_or(Tick(self.ctx.now.0 + self.ctx.limits.leaderless_wait_ticks));
         let Some(replica) = self.ctx.replicas.get_mut(group) else { return };

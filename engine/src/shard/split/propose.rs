@@ -5,6 +5,7 @@ use raft_core::{GroupId, Index, ProposeError, Storage};
 
 use super::Handovers;
 use crate::api::admin::AdminError;
+use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::api::seeding::Seed;
@@ -86,7 +87,7 @@ impl<S: Storage> Shard<S> {
                 &Op::Write(entry.clone()),
             );
         }
-        let busy = cause.map(|cause| RequestError::Busy { retry_after: cause.retry_after() });
+        let busy = cause.map(BusyCause::error);
         busy.or_else(|| self.version_refusal(parent, &entry[..])).map_or(Ok(()), Err)
     }
 }

@@ -76,7 +76,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if let Some(cause) = self.write_obstacle(group) {
-            return self.refuse(group, to, cause.retry_after(), io);
+            return self.refuse(group, to, cause, io);
         }
         self.evaluations.groups.insert(group);
         self.park(group, op, to, until.or(Some(self.ctx.after_timeouts(WAIT_TIMEOUTS))), io);

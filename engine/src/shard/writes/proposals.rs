@@ -7,7 +7,6 @@ use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::api::state_machine::Admission;
-use crate::shard::requests::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
@@ -31,7 +30,7 @@ impl<S: Storage> Shard<S> {
             && let Some(cause) =
                 self.disk.refusal(&self.ctx, &self.leadership, &self.monitor, group, &op)
         {
-            return self.refuse(group, to, cause.retry_after(), io);
+            return self.refuse(group, to, cause, io);
         }
         let unix_ms = self.ctx.unix_ms;
         let Some(replica) = self.ctx.replicas.get(group) else { return };
@@ -75,7 +74,7 @@ impl<S: Storage> Shard<S> {
             }
             // Unreachable: both are handled before this point.
             (None, Op::Admin(_) | Op::ReadHere(_)) => {
-                return self.refuse(group, to, BUSY_RETRY, io);
+                return self.refuse(group, to, BusyCause::Requests, io);
             }
         };
         if let Some((op, to)) = postponed {
@@ -113,9 +112,9 @@ impl<S: Storage> Shard<S> {
         } else if self.cuts.is_paused() {
             return Some(to);
         } else if let Some(cause) = self.write_obstacle(group) {
-            self.refuse(group, to, cause.retry_after(), io);
+            self.refuse(group, to, cause, io);
         } else if self.persistence.bytes() > self.ctx.limits.wal_pending_bytes_max {
-            self.refuse(group, to, BusyCause::WalBacklog.retry_after(), io);
+            self.refuse(group, to, BusyCause::WalBacklog, io);
         } else {
             match self.ctx.raft.propose(group, command.clone()) {
                 Ok(id) => {
@@ -135,7 +134,7 @@ impl<S: Storage> Shard<S> {
                         return Some(to);
                     }
                     ProposeError::Busy => {
-                        self.refuse(group, to, BusyCause::Replication.retry_after(), io);
+                        self.refuse(group, to, BusyCause::Replication, io);
                     }
                     ProposeError::TooLarge => self.reject(group, to, RequestError::TooLarge, io),
                     ProposeError::Stopped => self.reject(group, to, RequestError::Stopped, io),

@@ -191,7 +191,7 @@ impl<S: Storage> Shard<S> {
             request.until = self.ctx.after_timeouts(STALL_TIMEOUTS);
         }
         if cause == BusyCause::DiskFull || request.until <= self.ctx.now {
-            return Err(RequestError::Busy { retry_after: cause.retry_after() });
+            return Err(cause.error());
         }
         Ok(None)
     }

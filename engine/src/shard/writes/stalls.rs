@@ -248,7 +248,7 @@ impl<S: Storage> Shard<S> {
         let reads = Vec::from_iter(waiting.flat_map(|batch| std::mem::take(&mut batch.reads)));
         replica.reads_asked.retain(|batch| !batch.reads.is_empty());
         for read in reads {
-            self.refuse(group, read.reply_to, cause.retry_after(), io);
+            self.refuse(group, read.reply_to, cause, io);
         }
     }
 }
