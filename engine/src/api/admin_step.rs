@@ -5,7 +5,7 @@ use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::admin::AdminOp;
 use super::admin_wire::AdminRequest;
-use super::cut::{address_on, is_address};
+use super::cut::address_on;
 use super::nodes::NodeRecord;
 use super::report::{FAULT_KEY, GroupReport, ShardReport};
 use super::request::{Op, Outcome, RequestError};
@@ -81,9 +81,6 @@ pub enum AdminStepError {
     /// The membership change could make the group unavailable. The state is unchanged.
     #[error("membership change refused: {0}")]
     Unsafe(UnsafeChange),
-    /// The step was sent to a node whose version accepts none from other nodes.
-    #[error("the node does not support forwarded admin steps; upgrade it")]
-    Unsupported,
 }
 
 impl<T> AdminStep<T> {
@@ -136,9 +133,6 @@ impl<T> AdminStep<T> {
     /// # Errors
     /// [`AdminStepError`] if the request failed or its reply is malformed.
     pub fn decode(&self, outcome: Outcome) -> Result<T, AdminStepError> {
-        if matches!(outcome, Err(RequestError::UnknownGroup(group)) if is_address(group)) {
-            return Err(AdminStepError::Unsupported);
-        }
         let reply = outcome?;
         (self.parse)(reply.clone()).ok_or_else(|| {
             UnsafeChange::decode(&reply)
@@ -165,8 +159,7 @@ impl AdminStep<Option<String>> {
 }
 
 impl AdminStep<Vec<SnapshotTransfer>> {
-    /// [`AdminOp::Status`]: returns the replica's part of [`NodeView::transfers`]. Nodes before
-    /// release 0.1.3 list none.
+    /// [`AdminOp::Status`]: returns the replica's part of [`NodeView::transfers`].
     pub fn transfers() -> Self {
         Self::new(AdminOp::Status, |reply| {
             let line = text(&reply)?.split(FAULT_KEY).next()?;

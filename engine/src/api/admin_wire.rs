@@ -136,7 +136,7 @@ impl AdminError {
         Self::all(operand).nth(number as usize)
     }
 
-    /// Every error, in the order of their numbers. The types are released, so they gain none.
+    /// Every error, in the order of their numbers. The numbers are sent to peers, and stay.
     fn all(operand: u64) -> impl Iterator<Item = Self> {
         use AdminError::*;
         use ConfChangeError::*;

@@ -134,7 +134,7 @@ impl EngineConfig {
     }
 
     /// Returns the lease length, or 0 without leases. Its promise must end well within an election
-    /// timeout. The leader leases of releases before 0.1.3 have the same length.
+    /// timeout.
     pub(crate) fn lease_ticks(&self) -> u64 {
         if self.read_leases { self.election_timeout_ticks.saturating_sub(1) / 3 } else { 0 }
     }

@@ -105,9 +105,8 @@ pub(crate) enum CutRequest {
     PinAll { cut: u64, keep: bool },
     /// Report the replicas.
     Probe,
-    /// Report the health of the replicas. Not a part of any cut. Releases before 0.1.3 ignore
-    /// `with_details`, and cannot decode the details.
-    Health { with_details: bool },
+    /// Report the health of the replicas. Not a part of any cut.
+    Health,
     /// Pin the logs and hold back writes for at most `ticks`. Replies once no write is in flight.
     Pause { cut: u64, ticks: u64 },
     /// End the pause, and report the replicas if it was still in force.
@@ -133,7 +132,8 @@ impl CutRequest {
             Self::Take(TakeOptions { attempt, partial }) => [1, attempt, partial.into(), 0],
             Self::PinAll { cut, keep } => [2, cut, keep.into(), 0],
             Self::Probe => [3, 0, 0, 0],
-            Self::Health { with_details } => [10, with_details.into(), 0, 0],
+            // Release 0.1.4 omits the details of its reply without the 1.
+            Self::Health => [10, 1, 0, 0],
             Self::Pause { cut, ticks } => [4, cut, ticks, 0],
             Self::Resume { cut } => [5, cut, 0, 0],
             Self::Pin { cut, keep } => [6, cut, keep.into(), 0],
@@ -158,7 +158,7 @@ impl CutRequest {
             1 => Self::Take(TakeOptions { attempt: a, partial: b != 0 }),
             2 => Self::PinAll { cut: a, keep: b != 0 },
             3 => Self::Probe,
-            10 => Self::Health { with_details: a != 0 },
+            10 => Self::Health,
             4 => Self::Pause { cut: a, ticks: b },
             5 => Self::Resume { cut: a },
             6 => Self::Pin { cut: a, keep: b != 0 },

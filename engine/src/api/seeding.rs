@@ -244,8 +244,6 @@ mod tests {
             let bytes = request_bytes(words);
             assert_eq!(request.encode(), bytes);
             assert_eq!(SeedingRequest::decode(&bytes), Some(request));
-            // An earlier release has only these decoders, and so refuses the request.
-            assert_eq!((AdminRequest::decode(&bytes), CutRequest::decode(&bytes)), (None, None));
         }
     }
 

@@ -110,7 +110,6 @@ pub struct Addresses {
     published: bool,
     /// A joined node with a wildcard `peer` could only guess, so the operator's record stands.
     keeps_stored: bool,
-    first_command_version: u8,
 }
 
 impl Addresses {
@@ -158,7 +157,6 @@ impl Addresses {
             peers,
             locate: None,
             published: false,
-            first_command_version: 0,
         })
     }
 
@@ -169,14 +167,6 @@ impl Addresses {
         F: Fn(NodeId) -> Option<NodeHosts> + Send + Sync + 'static,
     {
         Self { locate: Some(Arc::new(locate)), ..self }
-    }
-
-    /// Publishes nothing while a peer has a lower command version. Nodes of release `3f9d942` dial
-    /// only the published address, which may be wrong behind NAT.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn from_command_version(self, first_command_version: u8) -> Self {
-        Self { first_command_version, ..self }
     }
 
     /// Returns the peer and client addresses to bind. Without a client address, both are equal.
@@ -252,11 +242,8 @@ impl Addresses {
         }
         let is_listed = nodes.contains(&self.advertised);
         // A node without peers may have been removed, and must not outrun the record that says so.
-        let peers = || nodes.iter().map(|node| node.id).filter(|peer| *peer != id);
-        let is_old =
-            |peer| view.command_version(peer).is_some_and(|it| it < self.first_command_version);
-        let may_publish =
-            nodes.len() == 1 || peers().any(|peer| view.is_connected(peer)) && !peers().any(is_old);
+        let mut peers = nodes.iter().map(|node| node.id).filter(|peer| *peer != id);
+        let may_publish = nodes.len() == 1 || peers.any(|peer| view.is_connected(peer));
         if may_publish && (!is_listed || !self.published && nodes.len() > 1) {
             self.published = self.publish(client).is_some();
         }

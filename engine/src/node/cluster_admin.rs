@@ -38,7 +38,7 @@ pub struct ClusterAdmin {
 
 impl Client {
     /// Returns an interface for changes that take several steps. A change fails after `timeout`
-    /// without progress. The bytes of a snapshot count as progress on nodes from release 0.1.3.
+    /// without progress. The bytes of a snapshot count as progress.
     #[must_use]
     pub fn cluster_admin(&self, timeout: Duration) -> ClusterAdmin {
         ClusterAdmin { client: self.clone(), timeout }

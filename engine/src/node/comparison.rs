@@ -75,7 +75,7 @@ impl Round {
                 Err(RequestError::Uncertain { .. } | RequestError::Busy { .. }) => continue,
                 Err(RequestError::Stopped) => Err("it is stopped or unreachable".to_owned()),
                 Err(RequestError::UnknownGroup(address)) if is_address(address) => {
-                    Err("its version cannot compare replicas; upgrade it".to_owned())
+                    Err("its shard has failed".to_owned())
                 }
                 Err(error) => Err(error.to_string()),
             };

@@ -8,7 +8,6 @@ use super::client::Client;
 use crate::api::cut::{CutRequest, address};
 use crate::api::health::wire::ShardHealth;
 use crate::api::health::{ClusterHealth, HealthReports};
-use crate::api::request::RequestError;
 
 impl Client {
     /// Asks every connected node about its replicas, and returns the groups that have no leader or
@@ -54,18 +53,15 @@ impl Client {
         reports: &mut HealthReports,
     ) {
         let ask = |(node, count)| {
-            let request = CutRequest::Health { with_details: true }.encode(node);
+            let request = CutRequest::Health.encode(node);
             (0..count).map(move |shard| (node, self.read(address(shard, count), request.clone())))
         };
         let started = Instant::now();
         for (node, pending) in Vec::from_iter(nodes.flat_map(ask)) {
-            match pending.wait_timeout(timeout.saturating_sub(started.elapsed())) {
-                Some(Ok(reply)) => {
-                    let report = ShardHealth::decode(&reply).map(|report| (report.shard, report));
-                    reports.shards.entry(node).or_default().extend(report);
-                }
-                Some(Err(RequestError::UnknownGroup(_))) => drop(reports.unsupported.insert(node)),
-                Some(Err(_)) | None => {}
+            let left = timeout.saturating_sub(started.elapsed());
+            if let Some(Ok(reply)) = pending.wait_timeout(left) {
+                let report = ShardHealth::decode(&reply).map(|report| (report.shard, report));
+                reports.shards.entry(node).or_default().extend(report);
             }
         }
     }

@@ -52,15 +52,8 @@ impl<I: Io> Procedures<'_, I> {
         require_quorum(sorted, &responding)?;
         // The first check reports a conflict without waiting for the other caller's claim to end.
         self.find_replicas(group, sorted, &responding).await?;
-        let silent = nodes.iter().copied().find(|node| !responding.contains(node));
         for node in &responding {
-            match (self.ask(*node, group, claim(sorted, None)).await, silent) {
-                (Ok(_), _) | (Err(ClusterAdminError::Outdated(_)), None) => {}
-                (Err(ClusterAdminError::Outdated(outdated)), Some(unreachable)) => {
-                    return Err(ClusterAdminError::NeedsAllNodes { outdated, unreachable });
-                }
-                (Err(error), _) => return Err(error),
-            }
+            self.ask(*node, group, claim(sorted, None)).await?;
         }
         let (mut holders, has_entries) = self.find_replicas(group, sorted, &responding).await?;
         let (present, absent): (Vec<NodeId>, Vec<NodeId>) =

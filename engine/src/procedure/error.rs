@@ -37,22 +37,6 @@ pub enum ClusterAdminError {
     /// The replicas did not finish moving.
     #[error(transparent)]
     Unfinished(#[from] Unfinished),
-    /// This node runs a release before 0.1.3, which lacks the operation.
-    #[error(
-        "node {0} cannot split, export, restore or recover groups; upgrade it to 0.1.3 or later"
-    )]
-    Outdated(NodeId),
-    /// While a node runs a release before 0.1.3, creating a group needs every node.
-    #[error(
-        "cannot create a group while node {unreachable} is unreachable, because node {outdated} \
-         runs a release before 0.1.3; start the former or upgrade the latter"
-    )]
-    NeedsAllNodes {
-        /// The node of the earlier release.
-        outdated: NodeId,
-        /// A node that does not respond.
-        unreachable: NodeId,
-    },
     /// The replica of this group on this node does not run, for the given cause.
     #[error("the replica of group {1} on node {0} has failed: {2}; see that node's log output")]
     ReplicaFailed(NodeId, GroupId, String),
@@ -111,7 +95,8 @@ impl ClusterAdminError {
     /// Converts the failure of a request to a shard address of `node`.
     pub(super) fn of_request(node: NodeId, error: RequestError) -> Self {
         match error {
-            RequestError::UnknownGroup(group) if is_address(group) => Self::Outdated(node),
+            // A shard that has failed serves its address no longer.
+            RequestError::UnknownGroup(group) if is_address(group) => Self::Unreachable(node),
             RequestError::Stopped => Self::Unreachable(node),
             error => Self::Step(node, error.into()),
         }
@@ -152,10 +137,7 @@ impl ClusterAdminError {
             Some(error) => error.is_retryable() || error == RequestError::LOST,
             None => matches!(
                 self,
-                Self::Unreachable(_)
-                    | Self::NeedsAllNodes { .. }
-                    | Self::Stalled(..)
-                    | Self::Goal(GoalError::NoLeader(_))
+                Self::Unreachable(_) | Self::Stalled(..) | Self::Goal(GoalError::NoLeader(_))
             ),
         }
     }
@@ -167,10 +149,10 @@ mod tests {
     use crate::api::cut::address;
 
     #[test]
-    fn the_refusal_of_an_earlier_release_ends_the_call() {
+    fn a_failed_shard_counts_as_unreachable() {
         let refusal = RequestError::UnknownGroup(address(0, 1));
         let error = ClusterAdminError::of_request(NodeId(2), refusal);
-        assert!(matches!(error, ClusterAdminError::Outdated(NodeId(2))));
-        assert!(!error.is_retryable() && !error.is_silence());
+        assert!(matches!(error, ClusterAdminError::Unreachable(NodeId(2))));
+        assert!(error.is_retryable() && error.is_silence());
     }
 }

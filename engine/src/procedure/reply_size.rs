@@ -41,8 +41,8 @@ impl ReplySize {
         self.bytes = bytes.clamp(SNAPSHOT_PART_BYTES, REPLY_BYTES_MAX);
     }
 
-    /// Uses the default for a while. Call it when a request with a size fails: the cause may be
-    /// temporary, or a node before release 0.1.3, which refuses all of them.
+    /// Uses the default for a while. Call it when a request with a size fails, since large
+    /// replies are the first to be dropped.
     pub(super) fn disable(&mut self) {
         (self.bytes, self.paused_for) = (SNAPSHOT_PART_BYTES, PAUSE_REQUESTS);
     }

@@ -49,7 +49,6 @@ impl Request {
     }
 
     /// Returns a query for the replica on `node`, which answers from its own state, however old.
-    /// A node before release 0.1.4 replies with [`RequestError::UnknownGroup`].
     #[must_use]
     pub fn read_on(node: NodeId, group: GroupId, query: Bytes) -> Self {
         Self::for_replica(node, group, ReplicaOp::Read(query))

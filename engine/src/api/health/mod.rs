@@ -93,8 +93,6 @@ pub struct ClusterHealth {
 pub(crate) struct HealthReports {
     /// By node and shard.
     pub(crate) shards: BTreeMap<NodeId, BTreeMap<usize, ShardHealth>>,
-    /// The nodes that do not support the request.
-    pub(crate) unsupported: BTreeSet<NodeId>,
     pub(crate) stalled_disks: BTreeSet<NodeId>,
 }
 
@@ -137,10 +135,7 @@ impl HealthReports {
         });
         let (leader, members) = match leaders.max_by_key(|(term, ..)| *term) {
             Some((_, node, members)) => (Some(node), members.clone()),
-            None => {
-                let older = view.leader(group).filter(|node| self.unsupported.contains(node));
-                (older, members_without_leader(view, group, replicas))
-            }
+            None => (None, members_without_leader(view, group, replicas)),
         };
         let (mut voter_faults, mut learner_faults) = (BTreeMap::new(), BTreeMap::new());
         for member in &members {
@@ -195,8 +190,8 @@ impl HealthReports {
         let runs =
             |node: &NodeId| replicas.get(node).is_some_and(|it| **it != ReplicaState::Stopped);
         let voters = members.iter().filter(|it| it.votes.contains(&true)).map(|it| it.node);
-        // A voter that does not report its log, because it still has a leader or runs an older
-        // version, counts as up to date.
+        // A voter that does not report its log, because it still has a leader, counts as up to
+        // date.
         let mut logs = voters.filter(runs).map(|node| election(node).map(|it| it.last));
         match own.rule {
             VoteRule::Nobody => true,
@@ -214,13 +209,11 @@ impl HealthReports {
         has_leader: bool,
     ) -> Option<ReplicaFault> {
         let shard = self.shard(member.node, group);
-        let cannot_report =
-            view.is_connected(member.node) && self.unsupported.contains(&member.node);
         Some(match (shard, state, member.progress) {
             (None, _, Progress::Silent) => ReplicaFault::Unreachable,
-            (None, ..) if !has_leader && !cannot_report => ReplicaFault::Unreachable,
-            // This node supports the request, so its shard is stalled.
-            (None, ..) if has_leader && member.node == view.node() => ReplicaFault::Unreachable,
+            (None, ..) if !has_leader => ReplicaFault::Unreachable,
+            // No network lies between, so the shard is stalled.
+            (None, ..) if member.node == view.node() => ReplicaFault::Unreachable,
             (Some(_), None, _) => ReplicaFault::Missing,
             (_, Some(ReplicaState::Stopped), _) => ReplicaFault::Stopped,
             _ if self.stalled_disks.contains(&member.node) => ReplicaFault::DiskStalled,

@@ -84,13 +84,12 @@ fn a_joint_configuration_needs_both_majorities() {
 }
 
 #[test]
-fn a_group_without_a_reporting_leader_is_listed_unless_that_is_an_older_version() {
+fn a_group_without_a_reporting_leader_is_listed() {
     let (view, mut reports) = (view(), reports([FOLLOWS]));
     let group = reports.assess(&view).groups.remove(0);
     assert_eq!((group.leader, group.has_quorum, group.voter_faults.len()), (None, false, 2));
     view.note_leader(GROUP, Some(NodeId(2)));
-    reports.unsupported.insert(NodeId(2));
-    assert_eq!(reports.assess(&view), ClusterHealth::default());
+    assert_eq!(reports.assess(&view).groups, [group], "the local view does not count");
     let own = reports.shards.get_mut(&NodeId(1)).unwrap().get_mut(&0).unwrap();
     own.replicas[0].1 = ReplicaState::Stopped;
     assert_eq!(reports.assess(&view).groups[0].voter_faults[&NodeId(1)], ReplicaFault::Stopped);

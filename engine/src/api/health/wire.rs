@@ -26,7 +26,7 @@ pub(crate) enum ReplicaState {
     Following,
     Stopped,
     /// It has applied no entry of its leader's term yet, or has no configuration. Encoded as
-    /// `Leaderless` without members, which earlier versions understand.
+    /// `Leaderless` without members.
     CatchingUp,
     /// `epoch` is the index of the configuration that has these members.
     Leaderless {
@@ -58,7 +58,7 @@ pub(crate) struct ElectionState {
     pub(crate) rule: VoteRule,
 }
 
-/// The part of a reply that releases before 0.1.3 neither send nor understand.
+/// The records of a reply that only some replicas have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     /// The replicas whose latest snapshot has failed.
@@ -113,7 +113,7 @@ pub(crate) struct ShardHealth {
 }
 
 impl ShardHealth {
-    pub(crate) fn encode(&self, with_details: bool) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         put(&mut out, [self.shard as u64, self.shards as u64, self.is_disk_full.into()]);
         for (group, state) in &self.replicas {
@@ -132,9 +132,7 @@ impl ShardHealth {
                 put(&mut out, [node.0, flags]);
             }
         }
-        if with_details {
-            self.details.encode(&mut out);
-        }
+        self.details.encode(&mut out);
         out.into()
     }
 
@@ -219,7 +217,7 @@ mod tests {
         ];
         let details = Details::default();
         let health = ShardHealth { shard: 1, shards: 2, is_disk_full: true, replicas, details };
-        let bytes = health.encode(true);
+        let bytes = health.encode();
         assert!(bytes.ends_with(&[4, 3, 7, 1, 0xac, 2, 10]));
         assert_eq!(ShardHealth::decode(&bytes), Some(health));
         let truncated = &bytes[..bytes.len() - 1];
@@ -229,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn details_have_fixed_bytes_and_are_sent_only_on_request() {
+    fn details_have_fixed_bytes() {
         let id = |term, index| LogId::new(Term(term), Index(index));
         let rules = [VoteRule::Nobody, VoteRule::EmptyLog, VoteRule::AtLeast(id(8, 9))];
         let states = rules.map(|rule| ElectionState { last: id(6, 7), rule });
@@ -237,8 +235,7 @@ mod tests {
         let details = Details { failing_snapshots: [GroupId(9)].into(), elections };
         let health = ShardHealth { shards: 1, details, ..ShardHealth::default() };
         let bytes = [0, 1, 0, 9, 4, 1, 5, 6, 7, 0, 2, 5, 6, 7, 1, 3, 5, 6, 7, 2, 8, 9];
-        assert_eq!(health.encode(true)[..], bytes);
-        assert_eq!(health.encode(false)[..], [0, 1, 0]);
+        assert_eq!(health.encode()[..], bytes);
         assert_eq!(ShardHealth::decode(&bytes), Some(health));
         assert_eq!(ShardHealth::decode(&bytes[..bytes.len() - 1]), None);
         assert_eq!(ShardHealth::decode(&[0, 1, 0, 1, 5, 6, 7, 3]), None);

@@ -136,8 +136,6 @@ mod tests {
             let bytes = encode([2, 15, 7].iter().chain(words).copied());
             assert_eq!(request.encode(), bytes);
             assert_eq!(SeedingRequest::decode(&bytes), Some(request));
-            // An earlier release has only these decoders, and so refuses the request.
-            assert_eq!((AdminRequest::decode(&bytes), CutRequest::decode(&bytes)), (None, None));
         }
     }
 

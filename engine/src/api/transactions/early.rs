@@ -38,8 +38,7 @@ impl Transactions {
     /// and apply the entry with [`Transactions::begin_early`] and the same `parts`. It does not
     /// change the replicated state.
     ///
-    /// Every node must run version 0.1.2 or later. If this group has just lost its quorum, the keys
-    /// stay locked until it returns.
+    /// If this group has just lost its quorum, the keys stay locked until it returns.
     pub fn lock_early(&self, mailbox: &mut Mailbox, entry: LogId, parts: Vec<Part>) {
         let Some(number) = number_of(entry) else { return };
         let early = parts.into_iter().filter(|part| self.is_asked_early(part));

@@ -114,7 +114,7 @@ impl Decision {
 
     /// Replies without any effect, and keeps all locks until the transaction is
     /// [resumed](crate::Transactions::resume) or [cancelled](crate::Transactions::cancel). The
-    /// second timer command aborts it. Every node must run version 0.1.3 or later.
+    /// second timer command aborts it.
     #[must_use]
     pub fn suspend(reply: Bytes) -> Self {
         Self { suspends: true, ..Self::abort(reply) }

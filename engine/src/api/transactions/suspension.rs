@@ -41,8 +41,6 @@ impl Transactions {
     /// transaction `id`. It loses its place in a group only if it needs another key there that is
     /// taken, or must wait in a lower group. Every part is prepared again.
     ///
-    /// Every node must run version 0.1.3 or later.
-    ///
     /// # Panics
     /// Like [`Transactions::begin`], and unless `id` [is suspended](Transactions::is_suspended).
     pub fn resume(

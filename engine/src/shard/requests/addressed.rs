@@ -22,7 +22,7 @@ impl<S: Storage> Shard<S> {
         let (Op::Read(bytes) | Op::Write(bytes)) = op else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
-        let is_served = |request| !self.ctx.failed || matches!(request, CutRequest::Health { .. });
+        let is_served = |request| !self.ctx.failed || matches!(request, CutRequest::Health);
         let (node, request) = match ShardRequest::decode(&bytes) {
             Some(ShardRequest::Admin(request)) => {
                 return self.admin_request(address, request, to, io);
@@ -66,7 +66,7 @@ impl<S: Storage> Shard<S> {
                 self.cuts.renew_pin(&self.ctx, cut, keep);
                 Ok(Bytes::new())
             }
-            CutRequest::Health { with_details } => Ok(self.health().encode(with_details)),
+            CutRequest::Health => Ok(self.health().encode()),
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
             CutRequest::Base { group, .. } | CutRequest::Entries { group, .. }

@@ -218,7 +218,7 @@ impl<S: Storage> Shard<S> {
             deadlines.pop_first();
             renewed.check_at = renewed.expires_at;
             deadlines.insert((renewed.check_at, group, id));
-            // Not sooner: an origin of an older version takes the repetition for a lost reply.
+            // This renews the wait of the origin too.
             self.deferred.announce_if_forwarded(&mut self.forwarding, group, id);
         }
     }
