@@ -26,12 +26,6 @@ impl Tombstone {
     pub const fn of_term(group: GroupId, term: Term, gone: bool) -> Self {
         Self { group, term, last: LogId::end_of(term), gone }
     }
-
-    /// Returns whether the whole group was destroyed, not just the local replica.
-    #[must_use]
-    pub fn is_group_destroyed(&self) -> bool {
-        self.gone
-    }
 }
 
 /// The latest generation's tombstone for each group number. Entries are never removed.

@@ -23,7 +23,7 @@ fn connected_nodes() -> Vec<Node> {
         .map(|id| Node::with(id, std::collections::BTreeMap::new(), config(), Some(1)))
         .collect();
     for (a, b) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-        nodes[a].multi.peer_up(NodeId(b + 1), true);
+        nodes[a].multi.peer_up(NodeId(b + 1));
     }
     nodes
 }

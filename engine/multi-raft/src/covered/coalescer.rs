@@ -36,10 +36,7 @@ impl Coalescer {
             // cannot happen if the peer table is full.
             return if self.peers.len() < PEERS_MAX { Reach::Away } else { Reach::Awake };
         };
-        // A connected but silent peer can be probed only if it supports coalesced heartbeats.
-        // Otherwise it needs per-group heartbeats.
-        let can_quiesce_without = peer.supports_beats || !peer.up;
-        if !self.is_alive(peer, now) && can_quiesce_without {
+        if !self.is_alive(peer, now) {
             Reach::Away
         } else if peer.leading.seen(slot).is_some() {
             Reach::Hangs

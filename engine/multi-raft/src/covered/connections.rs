@@ -44,9 +44,10 @@ impl Coalescer {
 }
 
 impl<S: Storage> MultiRaft<S> {
-    /// Reports a new connection to `node`. `speaks` is whether it supports coalesced heartbeats.
-    pub fn peer_up(&mut self, node: NodeId, speaks: bool) {
-        self.peer_shard_up(node.into(), speaks);
+    /// Reports a new connection to `node`. That node must have called
+    /// [`MultiRaft::share_beats`] too. A node that is never reported gets per-group heartbeats.
+    pub fn peer_up(&mut self, node: NodeId) {
+        self.peer_shard_up(node.into());
     }
 
     /// Reports that the connection to `node` was lost.
@@ -65,18 +66,15 @@ impl<S: Storage> MultiRaft<S> {
     ///
     /// The node's shard count may change only when it restarts. All state that was shared with its
     /// former shards is then dropped.
-    pub fn peer_shard_up(&mut self, peer: PeerShard, speaks: bool) {
+    pub fn peer_shard_up(&mut self, peer: PeerShard) {
         self.drop_former_shards(peer);
         let Some(coalescer) = &mut self.coalescer else { return };
         let Some(at) = coalescer.ensure_peer(peer) else { return };
-        coalescer.peers[at].supports_beats = speaks;
+        coalescer.peers[at].has_connected = true;
         coalescer.peers[at].up = true;
         if coalescer.peers[at].leading.has_reads() {
             // Their heartbeat was lost with the last connection.
             (coalescer.beats_due, coalescer.has_output) = (true, true);
-        }
-        if !speaks {
-            self.reset_leader_set(at);
         }
         self.on_contact(at);
     }

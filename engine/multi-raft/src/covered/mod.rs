@@ -163,7 +163,7 @@ impl<S: Storage> MultiRaft<S> {
             && config.election_timeout_ticks >= coalescer.config.timeout_ticks()
             && coalescer.config.timeout_ticks() > 2 * coalescer.config.interval_ticks;
         let peer = &mut coalescer.peers[at];
-        let wanted = peer.supports_beats && !peer.leading.is_member(slot) && fits;
+        let wanted = peer.has_connected && !peer.leading.is_member(slot) && fits;
         if wanted && core.has_told_all(from) {
             peer.leading.add(slot, group, core.term());
             *role = SetRole::Leader { conf: core.conf_index().0 as u32, term: core.term() };

@@ -13,8 +13,8 @@ const VACANT: NodeId = NodeId(0);
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: PeerShard,
-    /// Whether the peer supports coalesced heartbeats.
-    pub(super) supports_beats: bool,
+    /// Whether the host has ever reported a connection to the peer.
+    pub(super) has_connected: bool,
     /// Whether the peer is connected.
     pub(super) up: bool,
     pub(super) leading: Leading,
@@ -32,7 +32,7 @@ impl Peer {
     pub(super) fn new(id: PeerShard, incarnation: u64) -> Self {
         Self {
             id,
-            supports_beats: false,
+            has_connected: false,
             up: false,
             leading: Leading::new(incarnation),
             following: Following::default(),
@@ -58,6 +58,6 @@ impl Peer {
     /// Whether to send heartbeats: for the set, or to probe a peer that leaders quiesced without.
     /// Such a peer may have been up all along, with nothing to send.
     pub(super) fn wants_beats(&self) -> bool {
-        self.supports_beats && (self.leading.is_needed() || self.needs_probe && self.up)
+        self.has_connected && (self.leading.is_needed() || self.needs_probe && self.up)
     }
 }

@@ -60,8 +60,8 @@ impl Run {
         for other in 0..self.nodes.len() {
             if other != n {
                 let (a, b) = (self.nodes[n].id, self.nodes[other].id);
-                self.nodes[n].multi.peer_up(b, true);
-                self.nodes[other].multi.peer_up(a, true);
+                self.nodes[n].multi.peer_up(b);
+                self.nodes[other].multi.peer_up(a);
             }
         }
     }

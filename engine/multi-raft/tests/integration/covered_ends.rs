@@ -21,14 +21,18 @@ fn nodes(config: &Config) -> Vec<Node> {
 
 /// Like `nodes`, with these voters in the group.
 fn nodes_of(config: &Config, voters: &[u64]) -> Vec<Node> {
-    let store = || BTreeMap::from([(G, Store::new(voters))]);
-    let mut nodes: Vec<_> =
-        VOTERS.iter().map(|id| Node::with(*id, store(), config.clone(), Some(1))).collect();
+    let mut nodes = unconnected(config, voters);
     for (a, node) in nodes.iter_mut().enumerate() {
         let others = VOTERS.iter().filter(|id| **id != a as u64 + 1);
-        others.for_each(|id| node.multi.peer_up(NodeId(*id), true));
+        others.for_each(|id| node.multi.peer_up(NodeId(*id)));
     }
     nodes
+}
+
+/// Three nodes that have reported no peer, and so send per-group heartbeats.
+fn unconnected(config: &Config, voters: &[u64]) -> Vec<Node> {
+    let store = || BTreeMap::from([(G, Store::new(voters))]);
+    VOTERS.iter().map(|id| Node::with(*id, store(), config.clone(), Some(1))).collect()
 }
 
 /// Exchanges messages among the nodes `on` until idle. Messages to other nodes are dropped.
@@ -68,8 +72,8 @@ fn a_quiesced_leader_resends_a_lost_snapshot() {
     assert!(nodes[0].replica(1).sleeps(), "a quorum is quiesced");
     let time = nodes[0].multi.now();
     nodes[2].multi.advance_to(time);
-    nodes[0].multi.peer_up(NodeId(3), true);
-    nodes[2].multi.peer_up(NodeId(1), true);
+    nodes[0].multi.peer_up(NodeId(3));
+    nodes[2].multi.peer_up(NodeId(1));
     run_ticks(&mut nodes, &[0, 1, 2], 10 * TIMEOUT);
     assert_eq!(nodes[2].replica(1).status().applied, nodes[0].replica(1).status().applied);
     assert!(nodes[0].replica(1).sleeps());
@@ -98,12 +102,12 @@ fn a_quiesced_leader_finds_a_silent_learner() {
 fn a_leader_quiesces_without_a_node_that_never_connected() {
     let mut nodes = nodes(&config());
     nodes[0].crash(0);
-    nodes[0].multi.peer_up(NodeId(2), true);
+    nodes[0].multi.peer_up(NodeId(2));
     nodes[0].multi.campaign(G).unwrap();
     exchange(&mut nodes, &[0, 1]);
     run_ticks(&mut nodes, &[0, 1], 3 * TIMEOUT);
     assert!(nodes[0].replica(1).sleeps() && nodes[1].replica(1).hangs());
-    nodes[0].multi.peer_up(NodeId(3), true);
+    nodes[0].multi.peer_up(NodeId(3));
     let time = nodes[0].multi.now();
     nodes[2].multi.advance_to(time);
     run_ticks(&mut nodes, &[0, 1, 2], 3 * TIMEOUT);
@@ -119,38 +123,13 @@ fn a_quiesced_leader_stays_leader_when_a_follower_restarts() {
     run_ticks(&mut nodes, &[0, 1], 9 * TIMEOUT);
     assert!(nodes[0].replica(1).sleeps());
     nodes[1].crash(0);
-    nodes[1].multi.peer_up(NodeId(1), true);
-    nodes[0].multi.peer_up(NodeId(2), true);
+    nodes[1].multi.peer_up(NodeId(1));
+    nodes[0].multi.peer_up(NodeId(2));
     for _ in 0..3 * TIMEOUT {
         run_ticks(&mut nodes, &[0, 1], 1);
         assert_eq!(nodes[0].replica(1).role(), Role::Leader);
     }
     assert!(nodes[0].replica(1).sleeps() && nodes[1].replica(1).hangs());
-}
-
-/// A learner on a node without coalesced heartbeats can only be found by per-group heartbeats.
-#[test]
-fn a_learner_without_coalesced_heartbeats_is_found() {
-    for is_up in [true, false] {
-        let mut nodes = nodes_of(&config(), &[1, 2]);
-        nodes[0].multi.peer_up(NodeId(3), false);
-        if !is_up {
-            nodes[0].multi.peer_down(NodeId(3));
-        }
-        nodes[0].multi.campaign(G).unwrap();
-        exchange(&mut nodes, &[0, 1]);
-        let add = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
-        nodes[0].multi.propose_conf_change(G, &add).unwrap();
-        run_ticks(&mut nodes, &[0, 1], 3 * TIMEOUT);
-        assert_eq!(nodes[0].replica(1).sleeps(), !is_up);
-        if !is_up {
-            nodes[0].multi.peer_up(NodeId(3), false);
-        }
-        let time = nodes[0].multi.now();
-        nodes[2].multi.advance_to(time);
-        run_ticks(&mut nodes, &[0, 1, 2], 3 * TIMEOUT);
-        assert_eq!(nodes[2].replica(1).status().applied, nodes[0].replica(1).status().applied);
-    }
 }
 
 /// Groups without a quorum retry their elections forever. They must not block another group's
@@ -191,7 +170,7 @@ fn first_elections_without_a_quorum_do_not_block_other_groups() {
     let stores = stuck.chain([(last, Store::new(&VOTERS))]).collect();
     let mut node = Node::with(1, stores, config(), Some(1));
     for up in [2, 8] {
-        node.multi.peer_up(NodeId(up), true);
+        node.multi.peer_up(NodeId(up));
     }
     node.multi.peer_down(NodeId(8));
     for _ in 0..2 * TIMEOUT {
@@ -227,11 +206,7 @@ const GRACE: u64 = 10 * TIMEOUT;
 
 /// Returns three nodes whose group node 1 leads, quiesced or not.
 fn led(is_quiesced: bool) -> Vec<Node> {
-    let mut nodes = nodes(&config());
-    for node in nodes.iter_mut().filter(|_| !is_quiesced) {
-        let others = VOTERS.map(NodeId).into_iter().filter(|id| *id != node.id);
-        Vec::from_iter(others).into_iter().for_each(|id| node.multi.peer_up(id, false));
-    }
+    let mut nodes = if is_quiesced { nodes(&config()) } else { unconnected(&config(), &VOTERS) };
     nodes[0].multi.campaign(G).unwrap();
     run_ticks(&mut nodes, &[0, 1, 2], 2 * TIMEOUT);
     assert_eq!(nodes[0].replica(1).sleeps(), is_quiesced);

@@ -15,7 +15,7 @@ fn nodes_after_an_outage() -> [Node; 3] {
         let stores = (1..=GROUPS).map(|group| (GroupId(group), Store::new(&VOTERS)));
         let mut node = Node::with(id, stores.collect(), config(), Some(1));
         for peer in VOTERS.into_iter().filter(|peer| *peer != id) {
-            node.multi.peer_up(NodeId(peer), true);
+            node.multi.peer_up(NodeId(peer));
         }
         for _ in 0..GROUPS / 2 {
             node.multi.tick();

@@ -140,7 +140,7 @@ impl<S: Storage> Shard<S> {
     /// The connection to `peer` is up.
     pub(crate) fn peer_up(&mut self, peer: impl Into<PeerShard>) {
         let peer = peer.into();
-        self.ctx.raft.peer_shard_up(peer, true);
+        self.ctx.raft.peer_shard_up(peer);
         // Only once, or an unstable connection could postpone the elections forever.
         if self.ctx.peers_seen.insert(peer.node()) {
             self.ctx.postpone_first_elections();

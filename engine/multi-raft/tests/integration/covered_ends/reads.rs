@@ -77,7 +77,7 @@ fn a_replica_that_no_longer_follows_confirms_nothing() {
 fn a_new_connection_repeats_the_heartbeat_of_a_read() {
     let mut nodes = led(true);
     ask_node_2(&mut nodes, 1);
-    nodes[0].multi.peer_up(NodeId(2), true);
+    nodes[0].multi.peer_up(NodeId(2));
     exchange(&mut nodes, &[0, 1]);
     assert!(matches!(nodes[0].reads[..], [(G, ReadId(1), ReadOutcome::Ready { .. })]));
 }
