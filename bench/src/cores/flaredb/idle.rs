@@ -147,7 +147,7 @@ fn node(id: NodeId) -> MultiRaft<Arena> {
         patience_ticks: ELECTION_TICKS as u64,
         elections_max: 64,
     });
-    NODES.iter().filter(|other| **other != id).for_each(|other| node.peer_up(*other, true));
+    NODES.iter().filter(|other| **other != id).for_each(|other| node.peer_up(*other));
     node
 }
 
