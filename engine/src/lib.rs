@@ -58,7 +58,7 @@ mod shard;
 mod telemetry;
 mod transport;
 
-pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
+pub use api::admin::{AdminError, AdminOp, SNAPSHOT_PART_BYTES};
 pub use api::admin_step::{AdminStep, AdminStepError, UnsafeChange};
 pub use api::apply_batch::{ApplyBatch, Replies};
 pub use api::busy::BusyCause;
@@ -82,9 +82,7 @@ pub use api::log_sync::LogSync;
 pub use api::mailbox::{MailError, Mailbox, Messages};
 pub use api::messenger::Messenger;
 pub use api::nodes::NodeRecord;
-pub use api::protocol::{
-    ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
-};
+pub use api::protocol::{ConnectionInfo, PipelineId, Protocol, ProtocolContext, Ticket};
 pub use api::read_failure::ReadFailure;
 #[doc(hidden)]
 pub use api::read_mostly::ReadMostly;
@@ -123,7 +121,7 @@ pub use net::{
     BindError, BlockingStream, ClientTls, ClientTlsFiles, ClusterSecret, NodeTls, OpenPeerPort,
     SecretError, Secure, TlsError, TlsFiles, bind_listener, expiry_warning,
 };
-pub use net::{Impairment, NodeCondition};
+pub use net::{Impairment, NodeCondition, SnapshotTransfer, TransferPhase};
 pub use node::addresses::{Addresses, NodeHosts};
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;
@@ -150,7 +148,6 @@ pub use telemetry::histogram::{Durations, Histogram};
 pub use telemetry::metrics::{
     LeaseMetrics, MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages,
 };
-pub use telemetry::transfers::{SnapshotTransfer, TransferPhase};
 pub use wal::OnCorruption;
 pub use wal::scrub::ScrubConfig;
 

@@ -8,7 +8,7 @@ use super::state_machine::CHUNK_BYTES;
 use super::view::GROUP_NUMBER_MAX;
 
 /// The line in the reply to [`AdminOp::Groups`] that marks a shard as giving up leadership.
-pub const DRAINING: &str = "draining";
+pub(crate) const DRAINING: &str = "draining";
 
 /// The maximum size of a reply to [`AdminOp::SnapshotPart`], in bytes.
 pub const SNAPSHOT_PART_BYTES: usize = CHUNK_BYTES;
@@ -20,7 +20,7 @@ pub enum AdminOp {
     /// Returns the [`crate::GroupReport`] of the local replica. Words of the form `key=value` may
     /// follow it, and the last may be the cause of a fault.
     Status,
-    /// Returns one report line per replica of the shard, then [`DRAINING`] if the shard is draining
+    /// Returns one report line per replica of the shard, then `draining` if the shard is draining
     /// or its disk is full.
     Groups,
     /// Changes the membership of a group that this node leads. Replies with the index of the entry

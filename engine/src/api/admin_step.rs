@@ -1,6 +1,7 @@
 //! Administrative operations with typed results.
 
 use bytes::Bytes;
+use net::transfers::SnapshotTransfer;
 use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::admin::AdminOp;
@@ -10,7 +11,6 @@ use super::nodes::NodeRecord;
 use super::report::{FAULT_KEY, GroupReport, ShardReport};
 use super::request::{Op, Outcome, RequestError};
 use super::view::NodeView;
-use crate::telemetry::transfers::SnapshotTransfer;
 
 /// An [`AdminOp`] whose reply decodes to a `T`.
 ///

@@ -54,12 +54,6 @@ impl DiskSpace {
         self.free_bytes
     }
 
-    /// Returns the free bytes below which the disk counts as full.
-    #[must_use]
-    pub fn reserve_bytes(self) -> u64 {
-        self.reserve_bytes
-    }
-
     /// Whether the disk counts as full. One that did so before needs an eighth more than the
     /// reserve, so that the result does not change with every write.
     pub(crate) fn is_low(self, was_low: bool) -> bool {

@@ -141,7 +141,7 @@ pub trait Protocol: 'static {
 }
 
 /// Creates the protocol state of a new client connection, on the shard that will hold it.
-pub type ProtocolFactory = dyn Fn(ConnectionInfo) -> Box<dyn Protocol> + Send + Sync;
+pub(crate) type ProtocolFactory = dyn Fn(ConnectionInfo) -> Box<dyn Protocol> + Send + Sync;
 
 /// Creates the worker of the shard with this index, on that shard.
 pub(crate) type WorkerFactory = dyn Fn(usize) -> Box<dyn Protocol> + Send + Sync;

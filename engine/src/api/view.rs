@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+use net::transfers::{SnapshotTransfer, TransferTable};
 use net::{NodeCondition, PortSecurity};
 use raft_core::{GroupId, NodeId};
 
@@ -21,7 +22,6 @@ use super::read_mostly::ReadMostly;
 use super::splits::parts::DetachedParts;
 use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
-use crate::telemetry::transfers::{SnapshotTransfer, TransferTable};
 
 /// A cluster node and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,7 +147,7 @@ impl NodeView {
 
     /// Sets whether each shard has its own client port.
     #[must_use]
-    pub fn with_port_per_shard(self, port_per_shard: bool) -> Self {
+    pub(crate) fn with_port_per_shard(self, port_per_shard: bool) -> Self {
         Self { port_per_shard, ..self }
     }
 
@@ -217,7 +217,7 @@ impl NodeView {
     ///
     /// Normally only the node with the lower ID dials. After this call, even with no addresses,
     /// this node also dials `node` if it is not dialed by it, as happens after its address changed.
-    pub fn set_peer_addrs(&self, node: NodeId, addrs: Vec<SocketAddr>) {
+    pub(crate) fn set_peer_addrs(&self, node: NodeId, addrs: Vec<SocketAddr>) {
         if self.nodes.read().peer_addrs.get(&node) != Some(&addrs) {
             self.nodes.update(|nodes| nodes.peer_addrs.insert(node, addrs));
         }

@@ -147,15 +147,14 @@ impl EngineBuilder {
     /// The node dials the result. Peers accept it at a new address only if it has found itself
     /// there, and it takes itself for a copy if it finds another process of the same node.
     #[must_use]
-    pub fn own_peer_addrs<F>(self, resolve: F) -> Self
+    pub(super) fn own_peer_addrs<F>(self, resolve: F) -> Self
     where
         F: Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
     {
         Self { own_addrs: Some(Box::new(resolve)), ..self }
     }
 
-    /// Has the node keep its [`Addresses`] current. This includes [`Self::listen_on`] and
-    /// [`Self::own_peer_addrs`].
+    /// Has the node keep its [`Addresses`] current. This includes [`Self::listen_on`].
     #[must_use]
     pub fn addresses(self, addresses: Addresses) -> Self {
         let builder = addresses.configure(self);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures_lite::future;
+use net::transfers::SnapshotTransfer;
 use raft_core::{ConfChange, GroupId, NodeId, Term};
 
 use super::client::Client;
@@ -20,7 +21,6 @@ use crate::placement::{self, Executor, POLL_INTERVAL};
 use crate::procedure::error::ClusterAdminError;
 use crate::procedure::{Procedures, Result};
 use crate::telemetry::blocking;
-use crate::telemetry::transfers::SnapshotTransfer;
 
 /// The time in which a change of the node table should reach every connected node.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use net::prometheus::{Kind, describe, sample};
+use net::transfers::TransferPhase;
 
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
 use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics};
-use crate::telemetry::transfers::TransferPhase;
 
 /// The exported bucket bounds, as `n` in 2^n microseconds.
 const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use net::transfers::{SnapshotTransfer, TransferPhase};
 use raft_core::{GroupId, Index, NodeId, Term};
 
 use super::conductor::Conductor;
 use super::goals::Goals;
 use super::joins::Joins;
 use super::plan::{Seen, Step};
-use crate::telemetry::transfers::{SnapshotTransfer, TransferPhase};
 
 /// The interval between observations of the groups.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,5 +6,4 @@ pub(crate) mod events;
 pub(crate) mod histogram;
 pub(crate) mod metrics;
 pub(crate) mod timings;
-pub(crate) mod transfers;
 pub(crate) mod wakers;

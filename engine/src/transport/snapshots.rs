@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use net::flow::ChunkWindow;
+use net::transfers::{Progress, TransferPhase, TransferTable};
 use net::{Answer, Bulk, Piece};
 use raft_core::{
     GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta, SnapshotStatus, Term,
@@ -13,7 +14,6 @@ use raft_core::{
 
 use crate::api::state_machine::CHUNK_BYTES;
 use crate::shard::SnapshotJob;
-use crate::telemetry::transfers::{Progress, TransferPhase, TransferTable};
 
 /// A transfer with chunks in flight fails after this time without progress.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);

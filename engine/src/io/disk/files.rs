@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
+use net::transfers::TransferPhase;
 use raft_core::{GroupId, Index};
 use wal::snapshot::FileError;
 
@@ -19,7 +20,6 @@ use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::{state_file, sync};
 use crate::shard::disk::ReplicaFiles;
-use crate::telemetry::transfers::TransferPhase;
 
 const CHECKPOINT: &str = "CHECKPOINT";
 const SHUTTING_DOWN: &str = "the node is shutting down";

@@ -19,11 +19,11 @@ use std::io::{self, BufReader};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use net::transfers::{Progress, TransferPhase, TransferTable};
 use raft_core::{GroupId, Index};
 use wal::snapshot::{FileError, FileReader};
 
 use crate::io::sync;
-use crate::telemetry::transfers::{Progress, TransferPhase, TransferTable};
 
 /// How many snapshots of a group are kept.
 const KEPT: usize = 2;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use net::Piece;
+use net::transfers::{Progress, TransferPhase};
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
 use rustix::io::Errno;
 use wal::snapshot::{FileError, FileReader, FileWriter};
@@ -23,7 +24,6 @@ use super::writeback::{UNWRITTEN_MAX, WritebackFile};
 use crate::api::view::{NodeView, shard_of};
 use crate::io::foreground::Foreground;
 use crate::shard::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
-use crate::telemetry::transfers::{Progress, TransferPhase};
 
 /// The handle of a snapshot worker. Dropping it stops the thread.
 pub(crate) struct Worker {

@@ -65,14 +65,13 @@ impl Seen {
     /// Returns the leader with the highest term, and its report.
     #[must_use]
     pub fn leader(&self) -> Option<(NodeId, &GroupReport)> {
-        // Before release 0.1.3, a leader that has stopped still reports that it leads.
         let leads = self.reports.iter().filter(|(_, report)| report.leads && !report.stopped);
         leads.max_by_key(|(_, report)| report.term).map(|(node, report)| (*node, report))
     }
 
     /// Returns `(leader, learner)` for each reachable learner that is still catching up.
     #[must_use]
-    pub fn catching_up(&self) -> Vec<(NodeId, NodeId)> {
+    pub(super) fn catching_up(&self) -> Vec<(NodeId, NodeId)> {
         let Some((leader, report)) = self.leader() else { return Vec::new() };
         // An unreachable or stopped learner receives nothing.
         let there = report.conf.learners.iter().filter(|node| self.reachable.contains(node));

@@ -13,7 +13,6 @@ mod peer_shards;
 mod repair;
 #[cfg(feature = "planted-bugs")]
 mod seeding;
-mod split;
 mod stalls;
 
 use std::rc::Rc;
@@ -38,7 +37,6 @@ use crate::api::state_machine::StateMachine;
 use crate::api::view::{GroupSpec, NodeView};
 
 pub use self::repair::{IncarnationHistory, Incarnations, REPAIR_TAG};
-pub use self::split::SplitRequests;
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::disk::{
     DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles, disk_placeholder,
@@ -248,18 +246,6 @@ impl<S: Storage> BareShard<S> {
         let reply_to = ReplyTo::Shard { shard: 0, caller };
         self.shard
             .request(Request { group, op, reply_to, forward: options.forward }, &mut Bridge(io));
-    }
-
-    /// Starts the forwarding streams of a new connection to `node`. They end with
-    /// [`BareShard::lost`] or the next call.
-    pub fn open_forwarding(&mut self, node: NodeId) {
-        self.shard.open_forwarding(node);
-    }
-
-    /// Offers the pending forwarding bytes for each peer to `send`, until it returns false. Call it
-    /// after each turn. Within one connection, bytes must not be lost, repeated or reordered.
-    pub fn flush_forwarding(&mut self, mut send: impl FnMut(NodeId, &[u8]) -> bool) {
-        self.shard.flush_forwarding(|peer, bytes| send(peer.node(), bytes));
     }
 
     /// Handles the next forwarding bytes of a peer. `unix_ms` is this node's wall clock.

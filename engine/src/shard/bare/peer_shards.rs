@@ -43,7 +43,8 @@ impl<S: Storage> BareShard<S> {
         self.shard.receive_control(from, note, &mut Bridge(io));
     }
 
-    /// Like [`BareShard::flush_forwarding`], with one stream per peer shard.
+    /// Offers the pending forwarding bytes for each peer shard to `send`, until it returns false.
+    /// Call it after each turn. Within a connection, bytes must not be lost, repeated or reordered.
     pub fn flush_streams(&mut self, send: impl FnMut(PeerShard, &[u8]) -> bool) {
         self.shard.flush_forwarding(send);
     }

@@ -41,13 +41,13 @@ impl IncarnationHistory {
 
     /// Whether the node is still waiting to learn if its cluster is new.
     #[must_use]
-    pub fn is_founding(&self) -> bool {
+    pub(crate) fn is_founding(&self) -> bool {
         self.is_founding
     }
 
     /// Whether the node has taken part in a cluster from this directory.
     #[must_use]
-    pub fn has_met_peers(&self) -> bool {
+    pub(crate) fn has_met_peers(&self) -> bool {
         !self.is_founding && !self.peers.is_empty()
     }
 

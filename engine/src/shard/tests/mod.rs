@@ -25,6 +25,7 @@ mod snapshot_lag;
 mod snapshots;
 mod split;
 mod split_cluster;
+mod split_requests;
 mod versions;
 
 use super::membership::catalogue::Catalogue;

@@ -3,6 +3,7 @@
 use raft_core::{ConfChange, Index, LogId, NodeId, Term};
 
 use super::split_cluster::{CHILD, Nodes, PARENT, VOTERS};
+use super::split_requests::SplitRequests;
 use crate::api::admin::AdminOp;
 use crate::api::cut::{Cut, CutError, ReplicaReport, address_on};
 use crate::api::request::{Op, RequestError};
@@ -12,7 +13,6 @@ use crate::api::sessions::client::SessionClient;
 use crate::api::splits::request::SplitOp;
 use crate::plant::Plant;
 use crate::plant_switch;
-use crate::shard::bare::SplitRequests;
 
 /// Far less than an election timeout.
 const BRIEFLY: u64 = 15;
