@@ -1,5 +1,6 @@
 //! A cluster in one process, for the tests of embedders.
 
+mod delay_line;
 mod network;
 
 use std::collections::BTreeMap;

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_core::NodeId;
 
-const READ_BYTES: usize = 64 << 10;
-/// The reads that one direction of a delayed connection holds, before the sender must wait.
-const DELAYED_READS_MAX: usize = 1024;
+use super::delay_line::{self, Capacity};
+
+const CAPACITY: Capacity = Capacity { read_bytes: 64 << 10, reads: 1024 };
 
 #[derive(Debug, Default)]
 pub(super) struct Network {
@@ -141,48 +141,12 @@ impl Shared {
 
     /// Copies one direction. As with real packet loss, a partition delays both data and the close.
     fn copy(&self, connection: &Connection, from: usize) {
-        let (mut source, mut sink) = (&connection.sockets[from], &connection.sockets[1 - from]);
-        let mut buffer = vec![0; READ_BYTES];
-        loop {
-            let bytes = source.read(&mut buffer).unwrap_or(0);
-            let latency = self.wait_for_path(connection.nodes).latency;
-            if !latency.is_zero() {
-                return self.copy_delayed(connection, from, buffer, bytes);
-            }
-            if bytes == 0 || sink.write_all(&buffer[..bytes]).is_err() {
-                return connection.close();
-            }
-        }
-    }
-
-    /// Continues a copy of which `buffer` has the next `bytes`. A second thread writes, so that the
-    /// delays of successive reads overlap.
-    fn copy_delayed(
-        &self,
-        connection: &Connection,
-        from: usize,
-        mut buffer: Vec<u8>,
-        mut bytes: usize,
-    ) {
-        let (mut source, mut sink) = (&connection.sockets[from], &connection.sockets[1 - from]);
-        let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_READS_MAX);
-        thread::scope(|scope| {
-            scope.spawn(move || {
-                for (due, data) in receiver {
-                    thread::sleep(due.saturating_duration_since(Instant::now()));
-                    drop(self.wait_for_path(connection.nodes));
-                    if data.is_empty() || sink.write_all(&data).is_err() {
-                        return connection.close();
-                    }
-                }
-            });
-            loop {
-                let due = Instant::now() + self.lock().latency;
-                if sender.send((due, buffer[..bytes].to_vec())).is_err() || bytes == 0 {
-                    break;
-                }
-                bytes = source.read(&mut buffer).unwrap_or(0);
-            }
-        });
+        let schedule = |_| {
+            let latency = self.lock().latency;
+            (!latency.is_zero()).then(|| Instant::now() + latency)
+        };
+        let admit = |_| drop(self.wait_for_path(connection.nodes));
+        let (source, sink) = (&connection.sockets[from], &connection.sockets[1 - from]);
+        delay_line::copy(source, sink, &CAPACITY, schedule, admit);
     }
 }
