@@ -3,27 +3,25 @@
 //! Each direction of each connection has that rate. Nothing is dropped: a full buffer blocks the
 //! sender. A node advertises the address of its relay, and binds another one with `listen_peer`.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+#[path = "../../../src/node/test_cluster/delay_line.rs"]
+mod delay_line;
+
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
+use self::delay_line::Capacity;
 use crate::ports::addresses;
 use crate::wait::wait_for;
 
 /// The transmission time of a byte at 100 Mbit/s.
 const BYTE_TIME: Duration = Duration::from_nanos(80);
-const CHUNK_BYTES: usize = 32 << 10;
 /// A full buffer takes 1.3 s to drain, which exceeds an election timeout.
-const BUFFER_CHUNKS: usize = 512;
-
-/// The bytes of one read, and their delivery time.
-type Chunk = (Instant, Vec<u8>);
+const BUFFER: Capacity = Capacity { read_bytes: 32 << 10, reads: 512 };
 
 #[derive(Debug, Default)]
 struct Limits {
@@ -51,9 +49,9 @@ impl Shared {
         self.budget_changed.notify_all();
     }
 
-    /// Blocks while the budget is used up.
+    /// Blocks while the budget is used up. The end of a connection has no bytes, and passes.
     fn spend(&self, bytes: usize) {
-        let is_paused = |limits: &mut Limits| limits.budget == Some(0);
+        let is_paused = |limits: &mut Limits| bytes > 0 && limits.budget == Some(0);
         let mut limits = self.budget_changed.wait_while(self.limits(), is_paused).unwrap();
         limits.budget = limits.budget.map(|left| left.saturating_sub(bytes));
         self.delivered_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -169,41 +167,21 @@ fn accept(listener: &TcpListener, target: SocketAddr, shared: &Arc<Shared>) {
         for (from, to) in [(&inbound, &outbound), (&outbound, &inbound)] {
             let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
             to.set_nodelay(true).unwrap();
-            let (sender, receiver) = sync_channel(BUFFER_CHUNKS);
-            let (reading, writing) = (Arc::clone(shared), Arc::clone(shared));
-            thread::spawn(move || fill_buffer(from, &sender, &reading));
-            thread::spawn(move || deliver(&receiver, to, &writing));
+            let shared = Arc::clone(shared);
+            thread::spawn(move || relay(&from, &to, &shared));
         }
     }
 }
 
 /// Delivery times are fixed on arrival, so a thread that wakes late does not lower the rate.
-fn fill_buffer(mut from: TcpStream, buffer: &SyncSender<Chunk>, shared: &Shared) {
-    let (mut bytes, mut due) = (vec![0; CHUNK_BYTES], Instant::now());
-    loop {
-        let count = match from.read(&mut bytes) {
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => return,
-            Ok(count) => count,
-        };
-        due = due.max(Instant::now());
+fn relay(from: &TcpStream, to: &TcpStream, shared: &Shared) {
+    let mut sent = Instant::now();
+    let schedule = |bytes| {
+        sent = sent.max(Instant::now());
         if !shared.limits().is_rate_lifted {
-            due += BYTE_TIME * count as u32;
+            sent += BYTE_TIME * bytes as u32;
         }
-        if buffer.send((due + shared.delay, bytes[..count].to_vec())).is_err() {
-            return;
-        }
-    }
-}
-
-fn deliver(buffer: &Receiver<Chunk>, mut to: TcpStream, shared: &Shared) {
-    for (due, bytes) in buffer {
-        thread::sleep(due.saturating_duration_since(Instant::now()));
-        shared.spend(bytes.len());
-        if to.write_all(&bytes).is_err() {
-            break;
-        }
-    }
-    // This also ends the opposite direction. It fails if the connection was reset.
-    let _ = to.shutdown(Shutdown::Both);
+        Some(sent + shared.delay)
+    };
+    delay_line::copy(from, to, &BUFFER, schedule, |bytes| shared.spend(bytes));
 }
