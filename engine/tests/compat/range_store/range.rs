@@ -129,7 +129,9 @@ impl Range {
             Message::Begin(next) => self.next = next,
             Message::SendMore => {
                 let Link(first, _) = self.next.as_ref().ok_or("no split has begun")?;
-                let batch = take_batch(&mut keys.table.range(first.as_str()..)?)?;
+                let batch = take_batch(keys.table.range(first.as_str()..)?.map(|row| {
+                    row.map(|(key, value)| (key.value().to_owned(), value.value().to_owned()))
+                }))?;
                 batch.iter().try_for_each(|(key, _)| keys.set(key, None))?;
                 self.is_splitting = !batch.is_empty();
                 return send(mailbox, from, &Message::Batch(batch));
@@ -149,13 +151,13 @@ fn send(mailbox: &mut Mailbox, to: GroupId, message: &Message) -> MachineResult 
 }
 
 pub(crate) fn take_batch(
-    rows: &mut redb::Range<'_, &'static str, &'static str>,
+    mut rows: impl Iterator<Item = redb::Result<(String, String)>>,
 ) -> MachineResult<Pairs> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH_BYTES {
         let Some((key, value)) = rows.next().transpose()? else { break };
-        bytes += key.value().len() + value.value().len();
-        batch.push((key.value().to_owned(), value.value().to_owned()));
+        bytes += key.len() + value.len();
+        batch.push((key, value));
     }
     Ok(batch)
 }

@@ -7,7 +7,9 @@ use engine::{
     ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, Mailbox, ReadView, Sessions,
     SnapshotChunks,
 };
-use redb::{Database, Durability, ReadableTable, Table, TableDefinition, TableError};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, TableError,
+};
 use serde::{Deserialize, Serialize};
 
 use super::range::{Keys, Pairs, Range, Reply, take_batch};
@@ -90,7 +92,7 @@ impl Store {
     ) -> MachineResult {
         let mut transaction = self.db.begin_write()?;
         // The Raft log is durable already.
-        transaction.set_durability(Durability::None);
+        transaction.set_durability(Durability::None)?;
         let mut keys = Keys { table: transaction.open_table(KEYS)?, checksum: self.checksum };
         change(self, &mut keys, &mut transaction.open_table(SESSIONS)?)?;
         self.checksum = keys.checksum;
@@ -152,7 +154,10 @@ impl DiskStateMachine for Store {
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
         // A read transaction does not see later commits.
-        let mut rows = self.db.begin_read()?.open_table(KEYS)?.range::<&str>(..)?;
+        let mut rows =
+            self.db.begin_read()?.open_table(KEYS)?.range_owned(..)?.map(|row| {
+                row.map(|(key, value)| (key.value().to_owned(), value.value().to_owned()))
+            });
         let keys = from_fn(move || match take_batch(&mut rows) {
             Ok(batch) if batch.is_empty() => None,
             batch => Some(batch.map(Chunk::Keys)),

@@ -11,7 +11,10 @@ use std::time::{Duration, Instant};
 use engine::{
     ApplyBatch, DiskStateMachine, DiskStore, GroupId, Index, MachineResult, SnapshotChunks, Splits,
 };
-use redb::{Database, Durability, ReadableTableMetadata, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition,
+    WriteTransaction,
+};
 
 /// By group.
 type Headers = TableDefinition<'static, u64, &'static [u8]>;
@@ -146,7 +149,7 @@ impl Store {
         change: impl FnOnce(&WriteTransaction) -> MachineResult,
     ) -> MachineResult {
         let mut changes = self.database.begin_write()?;
-        changes.set_durability(durability);
+        changes.set_durability(durability)?;
         change(&changes)?;
         Ok(changes.commit()?)
     }
@@ -263,7 +266,8 @@ impl DiskStateMachine for Range {
 
     /// The header comes first, so that `destroy` finds the rows of an interrupted restore.
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
-        let rows = self.store.database.begin_read()?.open_table(ROWS)?.range(self.header.rows())?;
+        let rows =
+            self.store.database.begin_read()?.open_table(ROWS)?.range_owned(self.header.rows())?;
         let rows = rows.map(|row| -> MachineResult<Vec<u8>> {
             let (key, value) = row?;
             Ok(put(key.value().1, value.value()))
