@@ -50,10 +50,8 @@ pub mod placement;
 pub mod plant;
 #[cfg(not(feature = "planted-bugs"))]
 mod plant;
-#[doc(hidden)]
-pub mod plant_switch;
-#[doc(hidden)]
-pub mod procedure;
+mod plant_switch;
+mod procedure;
 mod shard;
 mod telemetry;
 mod transport;
@@ -84,8 +82,6 @@ pub use api::messenger::Messenger;
 pub use api::nodes::NodeRecord;
 pub use api::protocol::{ConnectionInfo, PipelineId, Protocol, ProtocolContext, Ticket};
 pub use api::read_failure::ReadFailure;
-#[doc(hidden)]
-pub use api::read_mostly::ReadMostly;
 pub use api::read_progress::ReadProgress;
 pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
@@ -107,16 +103,10 @@ pub use flaredb_settings::address::Address;
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{ShardListener, ShardStream, Sleep, TaskError, TaskHandle};
-#[doc(hidden)]
-pub use io::disk::pool::stack_bytes_at_least;
 pub use io::disk::snapshot_files::SnapshotFiles;
 pub use io::identity::{check_data_directory, key_groups_of, shards_of};
 pub use io::runtime::SmallIoPages;
-#[doc(hidden)]
-pub use net::prometheus;
 pub use net::shard_counts_fit;
-#[doc(hidden)]
-pub use net::transfers::RateMeter;
 pub use net::{
     BindError, BlockingStream, ClientTls, ClientTlsFiles, ClusterSecret, NodeTls, OpenPeerPort,
     SecretError, Secure, TlsError, TlsFiles, bind_listener, expiry_warning,
@@ -141,7 +131,6 @@ pub use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
     NodeId, Prefetcher, Term, TransferError, Transition,
 };
-pub use shard::bare;
 pub use telemetry::counter::Counter;
 pub use telemetry::events::{Event, EventStream, Events, NodeEvent};
 pub use telemetry::histogram::{Durations, Histogram};
@@ -150,6 +139,30 @@ pub use telemetry::metrics::{
 };
 pub use wal::OnCorruption;
 pub use wal::scrub::ScrubConfig;
+
+/// The items that only the other crates of this workspace use. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use net::prometheus;
+    pub use net::transfers::RateMeter;
+
+    pub use crate::api::read_mostly::ReadMostly;
+    pub use crate::io::disk::pool::stack_bytes_at_least;
+    pub use crate::shard::bare;
+
+    /// The switch for planted bugs.
+    pub mod plant_switch {
+        pub use crate::plant_switch::{clear, is_any_enabled, is_enabled, set};
+    }
+
+    /// The procedures that span the nodes of a cluster.
+    pub mod procedure {
+        pub use crate::procedure::{
+            Clock, CutReading, File, Files, Io, LocalFiles, Procedures, Rebuilt, Request,
+            RequestSummary, Split, Transport, take_cut, write_snapshot,
+        };
+    }
+}
 
 /// Runs the examples of the manual as doctests. The crate `ranges` runs those of the guide.
 #[cfg(doctest)]

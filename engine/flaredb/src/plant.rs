@@ -2,7 +2,7 @@
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
-use engine::plant_switch;
+use engine::internal::plant_switch;
 
 /// A deliberate bug in handoffs or transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -115,6 +115,6 @@ pub enum Plant {
 
 impl Plant {
     pub(crate) fn is_enabled(self) -> bool {
-        cfg!(feature = "planted-bugs") && engine::plant_switch::is_enabled(&self)
+        cfg!(feature = "planted-bugs") && engine::internal::plant_switch::is_enabled(&self)
     }
 }

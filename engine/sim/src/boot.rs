@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, CATALOGUE, Origin, disk_placeholder};
+use engine::internal::bare::{BareShard, CATALOGUE, Origin, disk_placeholder};
 use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StartError, StateMachine};
 use net::{Hello, PROTOCOL_VERSION};
 use raft_core::{BootError, ConfState, GroupId, HardState, Index, NodeId, SnapshotMeta};

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use engine::plant_switch;
+use engine::internal::plant_switch;
 use net::identity::IdentityPlant;
 
 use self::searches::Search;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use engine::procedure::{Request, RequestSummary};
+use engine::internal::procedure::{Request, RequestSummary};
 use engine::{GroupId, Outcome};
 
 pub(crate) use self::files::MemoryFiles;

@@ -1,7 +1,7 @@
 //! Loads a shard's replica catalogue from the simulated WAL.
 
 use engine::EngineConfig;
-use engine::bare::{CATALOGUE, Catalogue, Origin};
+use engine::internal::bare::{CATALOGUE, Catalogue, Origin};
 use raft_core::{Entry, GroupId, NodeId};
 
 use crate::disk::NodeLog;

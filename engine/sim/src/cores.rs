@@ -9,7 +9,7 @@ mod files;
 
 use std::fmt;
 
-use engine::bare::{LayoutError, change_shards};
+use engine::internal::bare::{LayoutError, change_shards};
 use raft_core::RaftCore;
 
 use self::checks::Contents;

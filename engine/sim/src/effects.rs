@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{BareShard, CATALOGUE, Persisted, ShardIo, SnapshotJob};
+use engine::internal::bare::{BareShard, CATALOGUE, Persisted, ShardIo, SnapshotJob};
 use engine::{Outcome, RequestError};
 use multi_raft::PeerShard;
 use raft_core::{
@@ -212,7 +212,7 @@ impl ShardIo for Effects<'_> {
         self.newest.borrow_mut().remove(&group);
     }
 
-    fn send_control(&mut self, to: NodeId, note: &engine::bare::ControlMessage) {
+    fn send_control(&mut self, to: NodeId, note: &engine::internal::bare::ControlMessage) {
         self.links.push_bulk(
             |peer| peer.node() == to && note.is_for(peer),
             &net::Bulk::Note(note.encode()),

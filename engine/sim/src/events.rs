@@ -1,6 +1,6 @@
 //! Event handlers for loop iterations, connections, disks and node starts.
 
-use engine::bare::SnapshotJob;
+use engine::internal::bare::SnapshotJob;
 
 use crate::NANOS_PER_MS;
 use engine::{GroupId, Outcome, shard_of};

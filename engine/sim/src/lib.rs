@@ -2,8 +2,8 @@
 //! fault injection, and a seed reproduces a run exactly.
 //!
 //! The simulator runs the production code of `raft-core`, `multi-raft`, the shard loop
-//! ([`engine::bare`]), the write path and recovery of `wal`, the handshake and framing of `net`,
-//! and the state machine of `flaredb`. Time, disks, connections, processes and clients are
+//! (`engine::internal::bare`), the write path and recovery of `wal`, the handshake and framing of
+//! `net`, and the state machine of `flaredb`. Time, disks, connections, processes and clients are
 //! simulated: it uses no io_uring, file, socket or system clock.
 //!
 //! A run first injects faults that Raft must tolerate. It then heals them, and every group must

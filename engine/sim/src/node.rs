@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, DiskReport, SnapshotEvent, SnapshotJob};
+use engine::internal::bare::{BareShard, DiskReport, SnapshotEvent, SnapshotJob};
 use engine::{AdminOp, NodeView, Outcome};
 use multi_raft::PeerShard;
 use raft_core::{GroupId, Index, NodeId, Role, SnapshotStatus, Term};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles};
+use engine::internal::bare::{DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{
     ApplyBatch, DiskStateMachine, Entry, GroupId, Index, MachineResult, Mailbox, Replies,
     SnapshotChunks, StateMachine,

@@ -58,7 +58,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
     } else {
         run_lists(seed, options, scenario.plant() == Some(Plant::ServiceKeepsState))
     };
-    engine::plant_switch::clear();
+    engine::internal::plant_switch::clear();
     report
 }
 

@@ -10,7 +10,7 @@ mod losses;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use engine::bare::Incarnations;
+use engine::internal::bare::Incarnations;
 use raft_core::GroupId;
 
 pub(crate) use self::losses::RepairEvent;

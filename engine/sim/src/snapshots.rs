@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{Arrived, SnapshotEvent, SnapshotJob};
+use engine::internal::bare::{Arrived, SnapshotEvent, SnapshotJob};
 use engine::{GroupId, Index, SNAPSHOT_PART_BYTES};
 use net::{Bulk, Piece};
 use raft_core::{LogId, NodeId, SnapshotMeta, Term};

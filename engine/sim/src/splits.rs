@@ -21,7 +21,7 @@ mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::bare::MailPacket;
+use engine::internal::bare::MailPacket;
 use engine::{AdminOp, Cut, GroupId, NodeId, Op, Outcome};
 
 use self::absence::Absence;

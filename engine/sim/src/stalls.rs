@@ -235,7 +235,7 @@ impl Cluster {
         // A longer pause is one of the whole process, including its watchdog.
         let is_stalled = end.is_some_and(|end| now < *end && *end == shard.paused_until);
         let is_hung = now > since + GRACE
-            && !engine::plant_switch::is_enabled(&engine::plant::Plant::UnboundedGrace);
+            && !engine::internal::plant_switch::is_enabled(&engine::plant::Plant::UnboundedGrace);
         if !is_stalled || is_hung || shard.host.is_none() {
             return;
         }

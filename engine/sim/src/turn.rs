@@ -9,7 +9,7 @@ use raft_core::{Index, Message, NodeId, Tick};
 use wal::uring::BEACON_AFTER;
 
 use engine::Op;
-use engine::bare::{SnapshotEvent, SnapshotJob, ticks_asleep, ticks_per_turn};
+use engine::internal::bare::{SnapshotEvent, SnapshotJob, ticks_asleep, ticks_per_turn};
 use net::flow::{Class, LARGE_REPLIES_TAG};
 use net::{Answer, Bulk, FORWARDING_TAG};
 
@@ -246,7 +246,7 @@ impl Cluster {
                     [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(host, peer, rest),
                     [LARGE_REPLIES_TAG, rest @ ..] => self.receive_large_replies(host, peer, rest),
                     [FILLER_TAG, ..] => self.bandwidth.iter_mut().for_each(Bandwidth::count_filler),
-                    [engine::bare::REPAIR_TAG, ..] => {
+                    [engine::internal::bare::REPAIR_TAG, ..] => {
                         self.receive_repair(host, peer.node(), &bytes);
                     }
                     [net::health::HEALTH_TAG, ..] => {
@@ -437,7 +437,7 @@ impl Cluster {
 
 impl Host {
     fn receive_control(&mut self, from: PeerShard, bytes: &[u8]) {
-        match engine::bare::ControlMessage::decode(bytes) {
+        match engine::internal::bare::ControlMessage::decode(bytes) {
             Some(message) => self.with_shard(|shard, io| shard.receive_control(from, message, io)),
             None => self.output.fail("Whole Frames: malformed control message"),
         }

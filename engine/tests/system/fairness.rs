@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, ControlMessage, Persisted, ShardIo, SnapshotJob};
+use engine::internal::bare::{BareShard, ControlMessage, Persisted, ShardIo, SnapshotJob};
 use engine::{
     ApplyBatch, EngineConfig, GroupId, LogId, NodeId, NodeView, Op, Outcome, StateMachine,
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::prometheus::{Kind, describe, sample};
+use engine::internal::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, Counter, GroupHealth, GroupId, NodeId, NodeView};
 
 use super::memory::MemoryBudget;

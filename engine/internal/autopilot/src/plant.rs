@@ -22,6 +22,6 @@ pub enum AutopilotPlant {
 
 impl AutopilotPlant {
     pub(crate) fn is_enabled(self) -> bool {
-        cfg!(feature = "planted-bugs") && engine::plant_switch::is_enabled(&self)
+        cfg!(feature = "planted-bugs") && engine::internal::plant_switch::is_enabled(&self)
     }
 }

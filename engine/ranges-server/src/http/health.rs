@@ -7,7 +7,7 @@ use std::time::Instant;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use engine::prometheus::{Kind, describe, sample};
+use engine::internal::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, GroupSpec, NodeId, NodeView, ReplicaFault};
 use ranges::bare::{HOME, metric_prefix};
 use ranges::{LastBackup, Service};

@@ -141,7 +141,7 @@ pub(crate) fn with_enough_stack<T: Send>(
 fn on_larger_stacks<T: Send>(run: &mut (dyn FnMut() -> io::Result<T> + Send)) -> io::Result<T> {
     let mut stack_bytes = FIRST_STACK_BYTES;
     loop {
-        stack_bytes = engine::stack_bytes_at_least(stack_bytes);
+        stack_bytes = engine::internal::stack_bytes_at_least(stack_bytes);
         let result = thread::scope(|scope| {
             let builder = thread::Builder::new().name("deep-value".into()).stack_size(stack_bytes);
             let thread = builder.spawn_scoped(scope, || {

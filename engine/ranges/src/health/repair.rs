@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::procedure::Request;
+use engine::internal::procedure::Request;
 use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::{EXAMINATION_MS_MAX, LocalDatabase};

@@ -133,7 +133,7 @@ mod tests {
     }
 
     fn conflicts(entry: &[u8], request: impl Into<Request>) -> bool {
-        let machine = engine::bare::disk_placeholder::<Machine>();
+        let machine = engine::internal::bare::disk_placeholder::<Machine>();
         let (mut written, mut read) = (Footprint::default(), Footprint::default());
         machine.command_footprint(entry, &mut written);
         machine.query_footprint(&Class::INTERNAL.frame(&(Query::Batch, request.into())), &mut read);

@@ -8,7 +8,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use engine::procedure::{LocalFiles, write_snapshot};
+use engine::internal::procedure::{LocalFiles, write_snapshot};
 use engine::{DiskStore, GroupId, Index, LogId, MachineResult, ReadFailure, SnapshotChunks, Term};
 
 use super::read::Reader;

@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use engine::Engine;
-use engine::prometheus::{Kind, describe, sample};
+use engine::internal::prometheus::{Kind, describe, sample};
 
 use super::Parts;
 use crate::registry::Kind as Damage;

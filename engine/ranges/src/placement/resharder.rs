@@ -11,7 +11,7 @@ use autopilot::message::{Command, GroupUsage};
 use autopilot::planner::{Observation, Plan, Proposal, SplitProposal};
 use autopilot::{Reshard, Split};
 use bytes::Bytes;
-use engine::procedure::RequestSummary;
+use engine::internal::procedure::RequestSummary;
 use engine::{GROUP_NUMBER_MAX, GroupId, NodeId, NodeView, Op, Outcome};
 use serde::{Deserialize, Serialize};
 

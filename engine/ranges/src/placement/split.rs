@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use autopilot::Split;
-use engine::procedure::{self, Procedures, Request, RequestSummary, Transport};
+use engine::internal::procedure::{self, Procedures, Request, RequestSummary, Transport};
 use engine::{ClusterAdminError, GroupId, NodeId, NodeView, Op, Outcome};
 use futures_lite::future;
 

@@ -18,7 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{GroupId, ReadMostly};
+use engine::GroupId;
+use engine::internal::ReadMostly;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::activity::{Activity, Call, Pin, RunningGuard};

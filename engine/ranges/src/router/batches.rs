@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use engine::bare::follower_read;
+use engine::internal::bare::follower_read;
 use engine::{BusyCause, GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::jobs::Jobs;

@@ -42,7 +42,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::procedure::Request;
+use engine::internal::procedure::Request;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::procedure::Request;
+use engine::internal::procedure::Request;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome};
 
 /// A query for all voters of a group.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::procedure::Request;
+use engine::internal::procedure::Request;
 use engine::{GroupId, GroupSpec, NodeId, NodeSpec, NodeView, Op};
 
 use super::{Maintenance, Router};

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use engine::procedure::{File, Files};
+use engine::internal::procedure::{File, Files};
 
 #[derive(Default)]
 struct Contents {

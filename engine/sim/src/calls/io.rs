@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use engine::procedure::{Clock, Files, Io, Request, RequestSummary, Transport};
+use engine::internal::procedure::{Clock, Files, Io, Request, RequestSummary, Transport};
 use engine::{NodeView, Outcome};
 use futures_lite::future;
 

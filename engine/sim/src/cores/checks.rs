@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::bare::CATALOGUE;
+use engine::internal::bare::CATALOGUE;
 use engine::shard_of;
 use raft_core::{Entry, GroupId, HardState, Index, LogId, Term};
 

@@ -7,7 +7,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{CATALOGUE, Layout, ShardFiles, StoredLog};
+use engine::internal::bare::{CATALOGUE, Layout, ShardFiles, StoredLog};
 use raft_core::{Entry, GroupId, HardState, Index, LogId};
 use wal::SyncMethod;
 use wal::log::Log;

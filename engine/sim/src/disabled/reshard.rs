@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use engine::bare::MailPacket;
+use engine::internal::bare::MailPacket;
 use engine::{EngineConfig, NodeView, Outcome};
 
 use crate::cluster::Cluster;

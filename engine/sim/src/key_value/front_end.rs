@@ -2,7 +2,7 @@
 //! the group clock behind its timestamp advances that clock and retries.
 
 use bytes::Bytes;
-use engine::bare::RequestOptions;
+use engine::internal::bare::RequestOptions;
 use engine::{GroupId, Op, Outcome, RequestError};
 use flaredb::kv::{Answer, Write, query};
 
@@ -80,7 +80,7 @@ impl Cluster {
         let options = RequestOptions::default().forward(is_local || self.forwards(client));
         let (group, op) = match &op {
             Op::Read(query) if is_local || self.has_follower_reads && self.forwards(client) => {
-                engine::bare::follower_read(group, query, &host.view)
+                engine::internal::bare::follower_read(group, query, &host.view)
             }
             _ => (group, op),
         };

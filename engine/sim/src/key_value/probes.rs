@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::bare::{RequestOptions, follower_read};
+use engine::internal::bare::{RequestOptions, follower_read};
 use engine::{GroupId, Op, Outcome};
 use flaredb::kv::{Answer, Write, query};
 

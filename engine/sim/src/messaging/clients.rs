@@ -3,7 +3,7 @@
 //! A client stands for a connection's `Protocol`, so it runs on its node. It sends a pipeline in
 //! bursts and continues after a refusal, as a client does that has not read its replies yet.
 
-use engine::bare::RequestOptions;
+use engine::internal::bare::RequestOptions;
 use engine::{GroupId, Outcome, PipelineId, RequestError};
 
 use super::Count;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::bare::{MailPacket, RequestOptions};
+use engine::internal::bare::{MailPacket, RequestOptions};
 use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use multi_raft::PeerShard;
 use net::flow::{Class, LARGE_REPLIES_TAG};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use engine::bare::{IncarnationHistory, Incarnations};
+use engine::internal::bare::{IncarnationHistory, Incarnations};
 use multi_raft::PeerShard;
 use net::Bulk;
 use raft_core::NodeId;

@@ -8,7 +8,7 @@ mod checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::bare::RequestOptions;
+use engine::internal::bare::RequestOptions;
 use engine::{AdminOp, GroupId, Index, NodeId, Op, Outcome};
 use flaredb::autopilot::{Autopilot, Record};
 

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{MailPacket, RequestOptions};
+use engine::internal::bare::{MailPacket, RequestOptions};
 use engine::{GroupId, NodeId, NodeView, Op, Outcome, Ticket};
 use flaredb::autopilot::Autopilot;
 use flaredb::server::maintenance::Maintenance;

@@ -1,7 +1,7 @@
 //! The state that the engine keeps for a client connection or a worker.
 
 use bytes::BytesMut;
-use engine::bare::{RequestOptions, follower_read};
+use engine::internal::bare::{RequestOptions, follower_read};
 use engine::{ConnectionWaker, GroupId, NodeView, Op, Outcome, Protocol, Ticket};
 
 use super::write_order::WriteOrder;

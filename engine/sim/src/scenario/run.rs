@@ -120,7 +120,7 @@ impl Scenario {
             bug.enable();
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
-        engine::plant_switch::clear();
+        engine::internal::plant_switch::clear();
         if let Err(panic) = ended {
             cluster.fail(format!("panic: {}", crate::describe_panic(&*panic)));
         }

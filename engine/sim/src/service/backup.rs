@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use engine::procedure::Clock as _;
+use engine::internal::procedure::Clock as _;
 use engine::{DiskStateMachine, DiskStore, GroupId, LogId, MachineResult};
 use futures_lite::future;
 use ranges::bare::{AdminIo, AdminProcedures, FIRST_RANGE, Store};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::procedure::Request;
+use engine::internal::procedure::Request;
 use engine::{GroupId, Op};
 use ranges::bare::{HOME, RangeInfo, parse_record, read_record};
 

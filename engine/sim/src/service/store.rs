@@ -6,7 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
+use engine::internal::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
 use ranges::bare::{Bounds, Machine, Store};
 

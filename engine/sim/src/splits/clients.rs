@@ -1,6 +1,6 @@
 //! Clients that read keys, and repeat each write in their sessions until it is acknowledged.
 
-use engine::bare::follower_read;
+use engine::internal::bare::follower_read;
 use engine::{GroupId, Op, Outcome};
 
 use super::host::Caller;

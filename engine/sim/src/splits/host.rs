@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{MailPacket, RequestOptions};
-use engine::procedure::RequestSummary;
+use engine::internal::bare::{MailPacket, RequestOptions};
+use engine::internal::procedure::RequestSummary;
 use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::database::{Database, Name};

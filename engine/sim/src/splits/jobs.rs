@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use engine::procedure::{Files as _, Procedures};
+use engine::internal::procedure::{Files as _, Procedures};
 use engine::{ClusterAdminError, GroupId, Index, LogId, NodeId};
 use oneshot::TryRecvError;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::procedure::RequestSummary;
+use engine::internal::procedure::RequestSummary;
 use engine::{GroupId, NodeId};
 
 use super::jobs::{Arguments, index_of, saved_file};

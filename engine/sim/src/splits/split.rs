@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::procedure::RequestSummary;
+use engine::internal::procedure::RequestSummary;
 use engine::{GroupId, Index, NodeId};
 
 use super::jobs::{Arguments, index_of};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use engine::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
+use engine::internal::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, SnapshotChunks, Splits};
 
 use super::Count;

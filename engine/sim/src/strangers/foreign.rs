@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::bare::{IncarnationHistory, Incarnations};
+use engine::internal::bare::{IncarnationHistory, Incarnations};
 use net::Hello;
 use net::identity::{ClusterIdentity, ENGINE_FEATURES, History, IdentityState, Settings};
 use raft_core::NodeId;

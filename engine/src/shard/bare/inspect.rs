@@ -4,7 +4,6 @@ use raft_core::{GroupId, Storage, Tick};
 
 use super::BareShard;
 
-#[doc(hidden)]
 impl<S: Storage> BareShard<S> {
     /// Ages the pipeline fences beyond their lifetime, for which a simulation would wait long.
     pub fn expire_fences(&mut self) {

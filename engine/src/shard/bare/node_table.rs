@@ -5,7 +5,6 @@ use raft_core::{NodeId, Storage};
 use super::{BareShard, ControlMessage};
 use crate::api::nodes::NodeRecord;
 
-#[doc(hidden)]
 impl<S: Storage> BareShard<S> {
     /// Returns the records that differ from the configuration, in ascending order of node IDs.
     #[must_use]

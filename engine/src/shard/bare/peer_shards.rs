@@ -51,7 +51,6 @@ impl<S: Storage> BareShard<S> {
 
     /// Gives the replies of at least `reply_bytes_min` a stream of their own, which holds
     /// `bytes_max`. Call it on both sides of a new connection. For the simulator.
-    #[doc(hidden)]
     pub fn enable_large_replies(
         &mut self,
         peer: PeerShard,
@@ -62,13 +61,11 @@ impl<S: Storage> BareShard<S> {
     }
 
     /// Like [`BareShard::flush_streams`], for large replies.
-    #[doc(hidden)]
     pub fn flush_large_replies(&mut self, send: impl FnMut(PeerShard, &[u8]) -> bool) {
         self.shard.forwarding.flush_large_replies(send);
     }
 
     /// Like [`BareShard::receive_stream`], for large replies.
-    #[doc(hidden)]
     pub fn receive_large_replies(
         &mut self,
         from: PeerShard,

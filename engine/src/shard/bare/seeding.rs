@@ -13,7 +13,6 @@ use crate::api::state_machine::StateMachine;
 use crate::shard::InactiveReplica;
 use crate::shard::disk::RunnerHost;
 
-#[doc(hidden)]
 impl<S: Storage> BareShard<S> {
     /// Adds a replica that [`BareShard::create`] has refused for lack of a snapshot.
     pub fn add_without_snapshot(
@@ -39,7 +38,6 @@ impl<S: Storage> BareShard<S> {
     }
 }
 
-#[doc(hidden)]
 impl<F: ReplicaFiles> DiskRunner<F> {
     /// Creates a runner for a state machine without read views. It sets `must_reopen` after a lack
     /// of space, and keeps the state machine closed until the caller clears it.

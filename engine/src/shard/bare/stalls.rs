@@ -18,13 +18,11 @@ impl<S: Storage> BareShard<S> {
     }
 
     /// Returns the health monitor.
-    #[doc(hidden)]
     pub fn monitor(&mut self) -> &mut Monitor {
         self.shard.monitor_mut()
     }
 
     /// Runs a check of the health monitor, and returns the reports to send.
-    #[doc(hidden)]
     pub fn check_health(
         &mut self,
         now: Duration,

@@ -92,7 +92,7 @@ pub trait ShardFiles {
     /// Creates the empty staged directories.
     fn create_staged(&mut self, shards: usize) -> Result<(), Self::Error>;
 
-    /// Appends to the WAL of a staged shard, like [`ShardIo::persist`](crate::bare::ShardIo).
+    /// Appends to the WAL of a staged shard, like `ShardIo::persist`.
     fn append(
         &mut self,
         shard: usize,

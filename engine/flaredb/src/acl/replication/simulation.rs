@@ -2,7 +2,8 @@
 //! outcomes, late updates, full and hung disks, blocked cores, partitions, restarts and
 //! wiped nodes.
 
-use engine::{GroupId, plant_switch};
+use engine::GroupId;
+use engine::internal::plant_switch;
 
 use super::batch::TIMEOUT_MS;
 use super::*;

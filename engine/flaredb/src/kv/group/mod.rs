@@ -275,7 +275,7 @@ impl StateMachine for Kv {
         }
         self.wake_waiters();
         self.publish();
-        if cfg!(debug_assertions) && !engine::plant_switch::is_any_enabled() {
+        if cfg!(debug_assertions) && !engine::internal::plant_switch::is_any_enabled() {
             self.assert_handoff_invariants();
         }
     }

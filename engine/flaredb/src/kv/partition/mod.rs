@@ -233,7 +233,7 @@ impl Partition {
     }
 
     pub(super) fn digest(&self) -> u64 {
-        if cfg!(debug_assertions) && !engine::plant_switch::is_any_enabled() {
+        if cfg!(debug_assertions) && !engine::internal::plant_switch::is_any_enabled() {
             self.assert_counts();
         }
         // A sum, because tables with the same records may store them in different orders.

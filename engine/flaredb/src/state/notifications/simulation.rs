@@ -146,7 +146,7 @@ fn every_planted_bug_is_found() {
         (Plant::EventFromEveryReplica, "delivered twice"),
         (Plant::EventOfRollback, "event without a write"),
     ] {
-        engine::plant_switch::set(Some(plant));
+        engine::internal::plant_switch::set(Some(plant));
         assert_eq!(run(0), Err(expected), "{plant:?}");
     }
 }

@@ -201,7 +201,7 @@ fn every_planted_bug_is_found() {
         (Plant::StaleReportKept, "a lost master was kept"),
         (Plant::MinorityDoesNotWait, "a healthy master was replaced"),
     ] {
-        engine::plant_switch::set(Some(plant));
+        engine::internal::plant_switch::set(Some(plant));
         assert!((0..200).any(|seed| run(seed) == Err(expected)), "{plant:?}");
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use engine::procedure::{Clock as _, CutReading, Files, Transport, take_cut};
+use engine::internal::procedure::{Clock as _, CutReading, Files, Transport, take_cut};
 use engine::{Cut, CutError, CutGroup, GroupId};
 use futures_lite::future::block_on;
 use serde::{Deserialize, Serialize};

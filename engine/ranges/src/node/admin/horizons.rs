@@ -1,6 +1,6 @@
 //! Repairs the horizons and the log's time of ranges, after wrong clocks have raised them.
 
-use engine::procedure::{Request, Transport as _};
+use engine::internal::procedure::{Request, Transport as _};
 use engine::{GroupId, Op};
 
 use super::{Admin, Result, group_name, unavailable};

@@ -6,7 +6,7 @@ use std::iter;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use engine::procedure::{LocalFiles, write_snapshot};
+use engine::internal::procedure::{LocalFiles, write_snapshot};
 use engine::{GroupId, Index, LogId, MachineResult, Term};
 
 use super::backup::{LOCK_FILE, lock_directory};

@@ -4,7 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use engine::GROUP_NUMBER_MAX;
-use engine::procedure::Files;
+use engine::internal::procedure::Files;
 use serde::{Deserialize, Serialize};
 
 use super::{AdminError, Result};
@@ -99,7 +99,7 @@ pub(super) fn range_path(dir: &Path, group: u64) -> PathBuf {
 mod tests {
     use std::fs;
 
-    use engine::procedure::LocalFiles;
+    use engine::internal::procedure::LocalFiles;
 
     use super::*;
 

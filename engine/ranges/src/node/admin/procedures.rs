@@ -1,15 +1,15 @@
 //! The administrative procedures, as async functions over [`AdminIo`].
 //!
 //! `Admin` blocks on them, and the simulator polls them. They keep the invariants of the engine's
-//! [procedures](engine::procedure), so each may be dropped at any `.await`. A restore is then
-//! repeated with the same backup, and a backup with a new directory.
+//! [procedures](engine::internal::procedure), so each may be dropped at any `.await`. A restore
+//! is then repeated with the same backup, and a backup with a new directory.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use engine::procedure::{Clock as _, Files, Io, Procedures, Request, Transport as _};
+use engine::internal::procedure::{Clock as _, Files, Io, Procedures, Request, Transport as _};
 use engine::{AdminStep, Bytes, GroupId, NodeId, NodeView, Op};
 use serde::de::DeserializeOwned;
 

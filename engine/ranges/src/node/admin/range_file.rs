@@ -7,7 +7,7 @@
 use std::io::{BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 
-use engine::procedure::{File, Files, Io as _, Rebuilt, write_snapshot};
+use engine::internal::procedure::{File, Files, Io as _, Rebuilt, write_snapshot};
 use engine::{
     ApplyBatch, ConfState, CutGroup, DiskStateMachine as _, DiskStore as _, GroupId, MachineResult,
     NodeId, Splits,

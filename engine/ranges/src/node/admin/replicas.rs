@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use engine::procedure::{Request, Transport as _};
+use engine::internal::procedure::{Request, Transport as _};
 use engine::{GroupId, GroupSpec, NodeId, RequestError};
 
 use super::procedures::QUERY_WINDOW;

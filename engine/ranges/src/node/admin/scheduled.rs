@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use engine::procedure::{Request, Transport as _};
+use engine::internal::procedure::{Request, Transport as _};
 use flaredb_settings::text::printable;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use engine::procedure::{Clock, Files, Io, Request, Transport};
+use engine::internal::procedure::{Clock, Files, Io, Request, Transport};
 use engine::{NodeId, NodeView, Outcome};
 use futures_lite::future::block_on;
 use ranges::bare::{AdminIo, AdminProcedures, FIRST_RANGE, HOME, Store};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use engine::plant_switch;
+use engine::internal::plant_switch;
 use flaredb::plant::ScriptPlant;
 use flaredb::resp::reply::Reply;
 use sim::{NANOS_PER_MS, Nanos};

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use engine::{GroupId, RateMeter};
+use engine::GroupId;
+use engine::internal::RateMeter;
 
 use super::client::{Client, rejection};
 use super::error::ReshardError;

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{GroupId, RateMeter, shard_of};
+use engine::internal::RateMeter;
+use engine::{GroupId, shard_of};
 use serde::{Deserialize, Serialize};
 
 use crate::kv::format::answer::{bulk, error};

@@ -336,7 +336,7 @@ fn every_planted_bug_is_found() {
         (Plant::PublishedAfterAbort, "delivered without commit"),
         (Plant::FailedWriteIgnored, "delivered without commit"),
     ] {
-        engine::plant_switch::set(Some(plant));
+        engine::internal::plant_switch::set(Some(plant));
         let seed = (0..10).find(|seed| World::new(*seed).run() == Err(expected));
         println!("{plant:?}: {expected}, seed {seed:?}");
         assert!(seed.is_some(), "{plant:?} was not found");

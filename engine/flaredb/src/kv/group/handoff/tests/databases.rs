@@ -79,7 +79,7 @@ fn a_flush_follows_its_slots_and_spares_the_other_databases() {
     for seed in 0..30 {
         assert!(flushes_only_its_database(seed), "seed {seed}");
     }
-    engine::plant_switch::set(Some(crate::plant::Plant::DeletionNotTracked));
+    engine::internal::plant_switch::set(Some(crate::plant::Plant::DeletionNotTracked));
     assert!(!(0..30).all(flushes_only_its_database), "the planted bug was not found");
 }
 
