@@ -217,8 +217,7 @@ impl NumberState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin_wire::AdminRequest;
-    use crate::api::cut::{CutRequest, encode};
+    use crate::api::cut::encode;
 
     fn seed() -> Seed {
         Seed { last: LogId::new(Term(4), Index(9)), fingerprint: 77, voters: vec![NodeId(2)] }

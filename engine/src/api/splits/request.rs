@@ -112,8 +112,6 @@ impl SplitOp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin_wire::AdminRequest;
-    use crate::api::cut::CutRequest;
     use crate::api::seeding::{SeedingOp, SeedingRequest};
 
     #[test]
