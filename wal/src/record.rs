@@ -227,7 +227,7 @@ impl RecordHeader {
 
     /// Returns whether this is an entry or a compaction copy of one.
     #[must_use]
-    pub(crate) const fn is_entry(&self) -> bool {
+    pub const fn is_entry(&self) -> bool {
         self.kind == RecordKind::Entry as u8 || self.kind == RecordKind::RelocEntry as u8
     }
 

@@ -127,7 +127,6 @@ const PLAIN_DATA: &[&str] = &[
     "net::identity::RunStatus",
     "std::net::SocketAddr",
     "wal::NOTES",
-    "wal::alias",
 ];
 
 /// The facts about one source file that the rules need.

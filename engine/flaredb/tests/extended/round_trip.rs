@@ -3,8 +3,6 @@
 //! The seed chooses each key's database, name, TTL and sizes. A `TEST_SCALE` above 1 runs every
 //! case with values of megabytes.
 
-use std::io::Write as _;
-
 use test_support::ports;
 use test_support::resp::text;
 use test_support::resp::{Connection, Reply, connect};

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-const SCRIPT: &str = include_str!("../../../../bench/src/suites/faults/disk.sh");
+const SCRIPT: &str = include_str!("hanging_disk.sh");
 
 /// Drop it before killing a process that uses it: a hanging write cannot be interrupted.
 #[derive(Debug)]
