@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{GroupId, NodeId, Op, Outcome, RequestError};
+use engine::{AdminStep, GroupId, GroupReport, NodeId, Op, Outcome, RequestError};
 use futures_lite::future;
 
 use super::contention::Contention;
@@ -116,6 +116,8 @@ pub(super) enum Wait {
     ReadOn(NodeId, GroupId, Bytes),
     /// Likewise, to the nth of the nodes that may have a pin of this group.
     ReadOnAny(GroupId, usize, Bytes),
+    /// For the status of one node's replica.
+    StatusOn(NodeId, GroupId),
     /// For the end of this many jobs that it has started.
     Children(usize),
     /// For the answers of a group's voters.
@@ -350,6 +352,19 @@ impl Link {
             Event::Outcome(outcome) => Ok(outcome),
             _ => Err(Failure::Unavailable(format!("node {node} did not reply"))),
         }
+    }
+
+    /// Returns the Raft state of one node's replica.
+    pub(super) async fn status_on(
+        &self,
+        node: NodeId,
+        group: GroupId,
+    ) -> Result<GroupReport, Failure> {
+        let report = match self.suspend(Wait::StatusOn(node, group)).await {
+            Event::Outcome(outcome) => AdminStep::status().decode(outcome).ok(),
+            _ => None,
+        };
+        report.ok_or_else(|| Failure::Unavailable(format!("node {node} did not reply")))
     }
 
     /// Sends a query to the nth of the nodes that may have a pin of `group`, if there are so many.

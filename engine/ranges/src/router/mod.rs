@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::internal::procedure::Request;
-use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
+use engine::{AdminStep, GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
 pub(crate) use self::claims::{Claims, ScanRead, Span};
@@ -346,6 +346,10 @@ impl<T> Router<T> {
                 }
                 None => self.link.shared().woken.push((id, Event::Ready)),
             },
+            Some(Wait::StatusOn(node, group)) => {
+                let request = Request::of_step(&AdminStep::status().on(*node), *group, view);
+                self.send_addressed(*group, request.route(view), Purpose::Replica(id));
+            }
             Some(Wait::Answers(survey)) => {
                 let (group, (answers, requests)) = (survey.group, survey.open(view));
                 self.surveys.insert(id, answers);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::internal::procedure::Request;
-use engine::{GroupId, GroupSpec, NodeId, NodeSpec, NodeView, Op};
+use engine::{AdminStep, GroupId, GroupSpec, NodeId, NodeSpec, NodeView, Op};
 
 use super::{Maintenance, Router};
 use crate::bounds::{Bounds, FIRST_RANGE};
@@ -83,28 +83,28 @@ fn the_first_request_of_a_router_goes_to_a_range_that_only_the_scout_has_asked()
 }
 
 /// Returns whether node 1 may stop its replica, which knows of commits up to index 57. That of node
-/// 3 is damaged too, and that of node 2 has `applied` this index.
-fn may_stop(applied: u64) -> bool {
+/// 3 is damaged too, and that of node 2 knows of those up to `commit`.
+fn may_stop(commit: u64) -> bool {
     let (view, mut router) = (view(), Router::new(1, TIMEOUT));
-    let answers = [
+    let mut script = Vec::<(Op, Bytes)>::new();
+    for (node, condition, commit) in [
         (1, Condition::Rebuilding, 57),
-        (2, Condition::Intact, applied),
+        (2, Condition::Intact, commit),
         (3, Condition::Damaged, 57),
-    ];
+    ] {
+        let question = Request::read_on(NodeId(node), FIRST_RANGE, Query::Condition.encode());
+        script.push((question.route(&view).1, wire::encode(&condition).into()));
+        let question = Request::of_step(&AdminStep::status().on(NodeId(node)), FIRST_RANGE, &view);
+        let status = format!(
+            "group=2 leads=0 leader=3 established=0 stopped=0 term=4 commit={commit} applied=0 \
+             last=57 epoch=0 voters=1,2,3 outgoing= learners= demoted= leaving=0 peers="
+        );
+        script.push((question.route(&view).1, status.into()));
+    }
     let answer = |op: Op| {
-        let asks = |node, query: Query| {
-            let (_, asking) =
-                Request::read_on(NodeId(node), FIRST_RANGE, query.encode()).route(&view);
-            format!("{asking:?}") == format!("{op:?}")
-        };
-        answers.iter().find_map(|(node, condition, applied)| match &op {
-            Op::Admin(_) => Some(Bytes::from(
-                "group=2 leads=0 leader=3 established=0 stopped=0 term=4 commit=57 applied=57 \
-                 last=57 epoch=0 voters=1,2,3 outgoing= learners= demoted= leaving=0 peers=",
-            )),
-            _ if asks(*node, Query::Condition) => Some(wire::encode(condition).into()),
-            _ => asks(*node, Query::Applied).then(|| wire::encode(applied).into()),
-        })
+        let found =
+            script.iter().find(|(question, _)| format!("{question:?}") == format!("{op:?}"));
+        found.map(|(_, answer)| answer.clone())
     };
     router.maintain(FIRST_RANGE, Maintenance::ConfirmStop, ());
     for now_ms in (0..10_000).step_by(10) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::{AdminStep, GroupId, NodeId, Op};
+use engine::{GroupId, NodeId, Op};
 
 use super::link::Link;
 use super::survey::{Answers, Survey};
@@ -11,7 +11,7 @@ use crate::error::Failure;
 use crate::plant::Plant;
 use crate::wire::{self, Condition, Digest, Entry, Query};
 
-/// The pauses before each question about an entry. Followers apply it after their leader.
+/// The pauses between the questions about an entry. Followers get it after their leader.
 const PAUSES_MS: [u64; 6] = [20, 100, 200, 400, 800, 1600];
 /// The pause between two entries of a sweep, which leaves the range to its clients.
 const SWEEP_PAUSE_MS: u64 = 10;
@@ -110,19 +110,18 @@ async fn can_spare_replica(
     has_any_caught_up(link, group, &intact).await
 }
 
-/// Returns whether one of `nodes` has applied the entries that the local replica knows to be
-/// committed. One that lags may need a snapshot, which no damaged replica can send.
+/// Returns whether one of `nodes` has the entries that the local replica knows to be committed. One
+/// that lags may need a snapshot, which no damaged replica can send.
 async fn has_any_caught_up(link: &Link, group: GroupId, nodes: &[NodeId]) -> Result<bool, Failure> {
-    let status = AdminStep::status();
-    let outcome = link.request(group, Op::Admin(Box::new(status.op().clone()))).await?;
-    let own = status.decode(outcome).map_err(|error| Failure::Unavailable(error.to_string()))?;
+    let own = NodeId(link.shared().node);
+    let needed = link.status_on(own, group).await?.commit;
     for pause_ms in PAUSES_MS {
-        link.sleep(pause_ms, "no intact replica has caught up").await?;
-        let answers = link.ask_voters(Survey::new(group, Query::Applied.encode())).await?;
-        let applied = |node| wire::decode::<u64>(answers.by_node().get(node)?);
-        if nodes.iter().filter_map(applied).any(|index| index >= own.commit.0) {
-            return Ok(true);
+        for node in nodes {
+            if link.status_on(*node, group).await?.commit >= needed {
+                return Ok(true);
+            }
         }
+        link.sleep(pause_ms, "no intact replica has caught up").await?;
     }
     Ok(false)
 }
