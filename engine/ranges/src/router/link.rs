@@ -167,6 +167,8 @@ pub(super) struct Shared {
     pub(super) registry: Arc<Registry>,
     pub(super) counters: Arc<Counters>,
     pub(super) table: RangeTable,
+    /// The ranges whose starts have come from the scout. It misses merges, so each comes only once.
+    pub(super) scouted: BTreeSet<GroupId>,
     /// The ID of the running job's next wait.
     pub(super) wait_id: WaitId,
     pub(super) wait: Option<Wait>,

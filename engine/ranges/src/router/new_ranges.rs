@@ -25,6 +25,7 @@ pub(super) fn unknown(shared: &Shared, view: &NodeView) -> Vec<GroupId> {
 /// Returns whether there are others.
 pub(super) fn learn_local(shared: &mut Shared, view: &NodeView) -> bool {
     let mut has_others = false;
+    shared.scouted.retain(|group| view.with_group(*group, |_| ()).is_some());
     for group in unknown(shared, view) {
         let number = GroupId(group.number());
         match shared.registry.gauges_of(group).and_then(|gauges| gauges.info().bounds) {
@@ -33,6 +34,7 @@ pub(super) fn learn_local(shared: &mut Shared, view: &NodeView) -> bool {
             None if shared.table.start_of(number).is_some() => {}
             None => {
                 let start = shared.registry.scouted().start_of(number).cloned();
+                let start = start.filter(|_| shared.scouted.insert(group));
                 has_others |= !start.is_some_and(|start| shared.table.add_start(number, start));
             }
         }

@@ -112,9 +112,10 @@ async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
             None => link.call(Route { class: *class, is_logged: false }, request()).await?,
         };
         let (reply, version) = match watched {
-            OrLocked::Served(Watched(reply, version)) => {
+            OrLocked::Served(Watched::Result(reply, version)) => {
                 (reply.map_err(Error::from), Some(version))
             }
+            OrLocked::Served(Watched::Expired(error)) => return Err(error.into()),
             OrLocked::Locked(_) => (Box::pin(read_locked(link, waiting)).await, None),
         };
         if digest_of(reply.as_ref()).is_none_or(|digest| Some(digest) != last) {
@@ -144,7 +145,7 @@ async fn read_directly(
         return Ok(None);
     };
     let watched = responses.pop().and_then(Watched::from_response);
-    Ok(watched.filter(|Watched(_, version)| version.index >= oldest.index))
+    Ok(watched.filter(|it| matches!(it, Watched::Result(_, at) if at.index >= oldest.index)))
 }
 
 async fn read_locked(link: &Link, Waiting { step, class, .. }: &Waiting) -> Reply {
@@ -193,7 +194,8 @@ async fn write_when_ready(
         let mut is_covered = was_attached;
         while !is_covered {
             let probe = request::Watch { key: step.key.clone(), query: None };
-            let OrLocked::Served(Watched(_, version)) = link.call(Route::UNLOGGED, probe).await?
+            let OrLocked::Served(Watched::Result(_, version)) =
+                link.call(Route::UNLOGGED, probe).await?
             else {
                 return Err(Failure::unexpected_reply().into());
             };

@@ -233,9 +233,14 @@ from_response!(FailureList {
     Response::Failures { items, next } => Self { items, next },
 });
 
-/// The result of a query, and the state that it comes from.
-pub(crate) struct Watched(pub(crate) Result<Bytes, StepError>, pub(crate) Version);
+pub(crate) enum Watched {
+    /// The result of the query, and the state that it comes from.
+    Result(Result<Bytes, StepError>, Version),
+    /// The query is taking too long.
+    Expired(StepError),
+}
 
 from_response!(Watched {
-    Response::Watched(result, version) => Self(result, version),
+    Response::Watched(result, version) => Self::Result(result, version),
+    Response::Finished(Err(error)) => Self::Expired(error),
 });

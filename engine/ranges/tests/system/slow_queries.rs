@@ -100,6 +100,7 @@ fn run_endless_queries() -> bool {
     assert_too_slow(slow.wait());
     before.into_iter().chain(after).for_each(|read| read.wait().unwrap());
     assert_too_slow(cluster.client(2).read("report", Query::Sleep).wait());
+    assert_too_slow(client.watch("report", Query::Sleep).next().wait());
     if leader() != first_leader {
         calls.may_end.store(true, SeqCst);
         return false;
