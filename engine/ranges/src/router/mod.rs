@@ -25,6 +25,7 @@ mod receipt;
 mod scan;
 mod session;
 mod snapshot;
+mod start;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -49,7 +50,7 @@ use self::batches::{Batch, Batcher};
 pub(crate) use self::claims::{Claims, ScanRead, Span};
 pub(crate) use self::delivery::Errand;
 pub(crate) use self::failures::FailedItem;
-use self::jobs::{JobFuture, Jobs};
+use self::jobs::Jobs;
 use self::link::{Event, Link, Wait, WaitId};
 pub use self::operation::Completion;
 use self::operation::oldest_peer;
@@ -57,6 +58,7 @@ pub(crate) use self::operation::{EncodedPage, Operation, Output, OwnedSingle, Sc
 pub(crate) use self::read::Source;
 pub(crate) use self::session::{Goal, Session, Submission};
 pub(crate) use self::snapshot::Cut;
+use self::start::start;
 use self::survey::Answers;
 pub(crate) use self::watch::{Until, Waiting, digest_of};
 use crate::counters::{COUNTERS, Counters};
@@ -405,75 +407,6 @@ impl<T> fmt::Debug for Router<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Router").field("in_flight", &self.in_flight.len()).finish_non_exhaustive()
     }
-}
-
-/// Starts the job of an operation.
-#[inline]
-fn start<T>(
-    jobs: &mut Jobs<T>,
-    link: &Link,
-    view: &NodeView,
-    operation: Operation,
-    timeout_ms: u64,
-    caller: T,
-) {
-    let (admitted, own) = (operation.check_version(view).map(|()| operation), || link.clone());
-    let future: JobFuture = match admitted {
-        Ok(Operation::Single(single, class)) => {
-            return jobs.start_single((single, class), timeout_ms, caller);
-        }
-        Ok(Operation::Steps { steps, id, class }) => {
-            Box::pin(transaction::run(own(), steps, id, class, None))
-        }
-        Ok(Operation::Scan(scan)) => {
-            let link = own();
-            Box::pin(async move { link.complete(Completion::new(scan::run(&link, *scan).await)) })
-        }
-        Ok(Operation::Clear(range)) => {
-            let link = own();
-            Box::pin(
-                async move { link.complete(Completion::empty(clear::run(&link, *range).await)) },
-            )
-        }
-        Ok(Operation::Read(read)) => {
-            let (link, (source, steps, class)) = (own(), *read);
-            Box::pin(async move {
-                let replies = read::run(&link, source, steps, class).await;
-                link.complete(Completion::new(replies.map(Output::Replies)));
-            })
-        }
-        Ok(Operation::Closure(submission)) => Box::pin(session::run(own(), *submission)),
-        Ok(Operation::Snapshot { life_ms }) => {
-            let link = own();
-            Box::pin(async move {
-                let cut = snapshot::take(&link, life_ms).await;
-                link.complete(Completion::new(cut.map(Output::Snapshot).map_err(Into::into)));
-            })
-        }
-        Ok(Operation::Waiting(waiting)) => {
-            let presence = waiting.until.presence();
-            let future = Box::pin(watch::run(own(), *waiting));
-            return jobs.start_attended(future, timeout_ms, caller, presence);
-        }
-        Ok(Operation::Failures(keys)) => {
-            let link = own();
-            Box::pin(async move {
-                let items = failures::list(&link, *keys).await;
-                link.complete(Completion::new(items.map(Output::Failures).map_err(Into::into)));
-            })
-        }
-        Ok(Operation::Discard(failed)) => {
-            let (link, (key, name)) = (own(), *failed);
-            Box::pin(async move {
-                link.complete(Completion::empty(failures::discard(&link, key, name).await))
-            })
-        }
-        Err(failure) => {
-            let link = own();
-            Box::pin(async move { link.complete(Completion::empty(Err(failure))) })
-        }
-    };
-    jobs.start(future, timeout_ms, caller);
 }
 
 /// Returns the connected nodes, each with a group that it hosts. The voters of `group` come first,

@@ -8,12 +8,10 @@ use bytes::Bytes;
 use engine::internal::procedure::Request;
 use engine::{AdminStep, GroupId, GroupSpec, NodeId, NodeSpec, NodeView, Op};
 
-use super::{Maintenance, Router};
+use super::{Maintenance, Operation, OwnedSingle, Router, Until, Waiting};
 use crate::bounds::{Bounds, FIRST_RANGE};
-use crate::client::Client;
-use crate::kv::{Command, KeyValue};
 use crate::registry::{RangeInfo, Registry};
-use crate::wire::{self, BatchReply, Condition, Conflict, Query, Response};
+use crate::wire::{self, BatchReply, Class, Condition, Conflict, Query, Response, Step, StepKind};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const UNIX_MS: u64 = 1_700_000_000_000;
@@ -31,19 +29,20 @@ fn view() -> NodeView {
 
 /// Returns how often a waiting command is logged, if its first attempt gets `response`.
 fn attempts(response: Response, is_dropped: bool) -> usize {
-    let view = view();
-    let ((client, inbox), mut router) =
-        (Client::<KeyValue>::detached(TIMEOUT), Router::new(1, TIMEOUT));
-    let mut pending = Some(client.write_when_ready("a", Command::Delete, TIMEOUT));
-    inbox.deliver(&mut router);
+    let (view, mut router, presence) = (view(), Router::new(1, TIMEOUT), Arc::new(()));
+    let step = Step { position: 0, key: "a".into(), kind: StepKind::Command, input: Bytes::new() };
+    let until = Until::Accepted(8000, Arc::downgrade(&presence));
+    let waiting = Waiting { step, class: Class::INTERNAL, timeout_ms: 8000, until, id: None };
+    router.submit(Operation::Waiting(Box::new(waiting)), TIMEOUT, ());
 
+    let mut presence = Some(presence);
     let (mut response, mut attempts) = (Some(response), 0);
     for now_ms in 0..20 {
         for (ticket, _, op) in router.poll(&view, now_ms, UNIX_MS + now_ms) {
             let Op::Write(_) = op else { continue };
             attempts += 1;
             let Some(response) = response.take() else { continue };
-            pending.take_if(|_| is_dropped);
+            presence.take_if(|_| is_dropped);
             let reply = BatchReply::Served { responses: vec![response], bounds: None };
             router.outcome(ticket, Ok(wire::encode(&reply).into()));
         }
@@ -74,10 +73,9 @@ fn the_first_request_of_a_router_goes_to_a_range_that_only_the_scout_has_asked()
     }
     assert!(scout.poll(&view, 60_000, UNIX_MS).is_empty());
 
-    let (client, inbox) = Client::<KeyValue>::detached(TIMEOUT);
-    let (mut router, _pending) =
-        (Router::new(2, TIMEOUT).with_registry(registry), client.put("z", "1"));
-    inbox.deliver(&mut router);
+    let mut router = Router::new(2, TIMEOUT).with_registry(registry);
+    let write = OwnedSingle::new(b"z".to_vec(), 1, true);
+    router.submit(Operation::Single(write, Class::INTERNAL), TIMEOUT, ());
     let requests = router.poll(&view, 60_000, UNIX_MS);
     assert!(matches!(requests[..], [(_, SECOND_RANGE, Op::Write(_))]), "{requests:?}");
 }

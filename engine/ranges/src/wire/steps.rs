@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::encode;
 use crate::request_id::RequestId;
 
-/// The short form of a [`Part`](super::Part), for one key or for unlogged queries. Logs of format 1 and 2 also
-/// have it for several keys: the range commits the steps if they are the transaction's last ones
-/// and all its own, and otherwise locks as many keys as it can.
+/// The short form of a [`Part`](super::Part), for one key or for unlogged queries. Logs of format 1
+/// and 2 also have it for several keys: the range commits the steps if they are the transaction's
+/// last ones and all its own, and otherwise locks as many keys as it can.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) attempt: Attempt,
@@ -66,7 +66,8 @@ pub(crate) enum StepKind {
     Query,
     /// A scan's query for a locked key, as the only step. A key without rows gives no reply.
     QueryIfExists,
-    /// The deletion of a locked key for [`Clear`](super::request::Clear), as the only step. Needs format 3.
+    /// The deletion of a locked key for [`Clear`](super::request::Clear), as the only step.
+    /// Needs format 3.
     Clear,
 }
 
