@@ -30,7 +30,7 @@ fn view() -> NodeView {
 /// Returns how often a waiting command is logged, if its first attempt gets `response`.
 fn attempts(response: Response, is_dropped: bool) -> usize {
     let (view, mut router, presence) = (view(), Router::new(1, TIMEOUT), Arc::new(()));
-    let step = Step { position: 0, key: "a".into(), kind: StepKind::Command, input: Bytes::new() };
+    let step = Step { position: 0, key: "a".into(), kind: StepKind::Command, input: "take".into() };
     let until = Until::Accepted(8000, Arc::downgrade(&presence));
     let waiting = Waiting { step, class: Class::INTERNAL, timeout_ms: 8000, until, id: None };
     router.submit(Operation::Waiting(Box::new(waiting)), TIMEOUT, ());
@@ -39,8 +39,9 @@ fn attempts(response: Response, is_dropped: bool) -> usize {
     let (mut response, mut attempts) = (Some(response), 0);
     for now_ms in 0..20 {
         for (ticket, _, op) in router.poll(&view, now_ms, UNIX_MS + now_ms) {
-            let Op::Write(_) = op else { continue };
-            attempts += 1;
+            let Op::Write(entry) = op else { continue };
+            // Another write ends the reservation of the key.
+            attempts += usize::from(entry.windows(4).any(|bytes| bytes == b"take"));
             let Some(response) = response.take() else { continue };
             presence.take_if(|_| is_dropped);
             let reply = BatchReply::Served { responses: vec![response], bounds: None };
