@@ -40,7 +40,10 @@ impl Survey {
 
     /// Returns the empty result, and the request for each connected voter.
     pub(super) fn open(&self, view: &NodeView) -> (Answers, Vec<Question>) {
-        let voters = view.with_group(self.group, |spec| spec.replicas.clone()).unwrap_or_default();
+        // A node that lacks its replica may know only the leader, which is no majority.
+        let is_complete = |it: &Vec<NodeId>| it.len() > 1 || it.contains(&view.node());
+        let voters = view.with_group(self.group, |spec| spec.replicas.clone());
+        let voters = voters.filter(is_complete).unwrap_or_default();
         let connected = voters.iter().filter(|it| **it == view.node() || view.is_connected(**it));
         let ask = |node: &NodeId| {
             let group = self.other_group(view, *node).unwrap_or(self.group);
@@ -110,5 +113,22 @@ impl Answers {
 
     pub(super) fn is_majority(&self, count: usize) -> bool {
         2 * count > self.voters.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::GroupSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_sole_listed_voter_is_a_majority_only_on_its_own_node() {
+        for (voter, is_known) in [(1, true), (2, false)] {
+            let group = GroupSpec { id: GroupId(2), replicas: vec![NodeId(voter)] };
+            let view = NodeView::new(NodeId(1), 9, Vec::new(), vec![group], 1, None);
+            let (answers, _) = Survey::new(GroupId(2), Bytes::new()).open(&view);
+            assert_eq!(answers.has_voters(), is_known);
+        }
     }
 }
