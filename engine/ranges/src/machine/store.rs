@@ -437,6 +437,8 @@ impl DiskStore for Store {
                 changes.extend([Record::Garbage.put(id, &layout), self.node_record()]);
             }
             self.storage().write(changes)?;
+            // The child may have opened its empty state. If this one is corrupt, it has never run.
+            lock(&self.0.started).remove(&GroupId(child));
         }
         Ok(())
     }
