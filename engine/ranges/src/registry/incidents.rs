@@ -17,9 +17,9 @@ const REPORT_MS: u64 = 3_600_000;
 const UNREADABLE_MS: u64 = 10_000;
 
 /// For a damaged replica that its range cannot do without.
-const REMEDY: &str = "it is rebuilt once the other voters are a running majority, and one is \
-                      intact and up to date. Start the nodes that are down, or restore a backup if \
-                      none can catch up";
+const REMEDY: &str = "it is rebuilt once the other voters are a running majority that has caught \
+                      up, and one is intact. Start the nodes that are down, or restore a backup if \
+                      no intact one can catch up";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

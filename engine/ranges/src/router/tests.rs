@@ -82,14 +82,14 @@ fn the_first_request_of_a_router_goes_to_a_range_that_only_the_scout_has_asked()
 }
 
 /// Returns whether node 1 may stop its replica, which knows of commits up to index 57. That of node
-/// 3 is damaged too, and that of node 2 knows of those up to `commit`.
-fn may_stop(commit: u64) -> bool {
+/// 2 is intact, and that of node 3 damaged. They know of those up to these indexes.
+fn may_stop([second, third]: [u64; 2]) -> bool {
     let (view, mut router) = (view(), Router::new(1, TIMEOUT));
     let mut script = Vec::<(Op, Bytes)>::new();
     for (node, condition, commit) in [
         (1, Condition::Rebuilding, 57),
-        (2, Condition::Intact, commit),
-        (3, Condition::Damaged, 57),
+        (2, Condition::Intact, second),
+        (3, Condition::Damaged, third),
     ] {
         let question = Request::read_on(NodeId(node), FIRST_RANGE, Query::Condition.encode());
         script.push((question.route(&view).1, wire::encode(&condition).into()));
@@ -118,6 +118,6 @@ fn may_stop(commit: u64) -> bool {
 }
 
 #[test]
-fn a_damaged_replica_stops_only_once_an_intact_one_has_caught_up() {
-    assert_eq!([24, 57].map(may_stop), [false, true]);
+fn a_damaged_replica_stops_only_once_the_other_voters_have_caught_up() {
+    assert_eq!([[24, 57], [57, 24], [57, 57]].map(may_stop), [false, false, true]);
 }

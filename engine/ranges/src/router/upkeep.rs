@@ -72,7 +72,7 @@ fn digest_of(answer: &Bytes) -> Option<Digest> {
     wire::decode::<Option<Digest>>(answer).flatten()
 }
 
-/// Succeeds if a majority of the voters keeps running, and one of those is intact and up to date.
+/// Succeeds if a majority of the voters keeps running and is up to date, and one of those is intact.
 /// The caller's replica must already report that it is being rebuilt.
 pub(super) async fn confirm_stop(link: &Link, group: GroupId) -> Result<(), Failure> {
     let answers = link.ask_voters(Survey::new(group, Query::Condition.encode())).await?;
@@ -92,38 +92,42 @@ async fn can_spare_replica(
     group: GroupId,
     answers: &Answers,
 ) -> Result<bool, Failure> {
-    let conditions = answers.by_node().values().filter_map(|answer| wire::decode(answer));
-    let mut running = Vec::from_iter(conditions.filter(|it| *it != Condition::Rebuilding));
+    let conditions = answers.by_node().keys().filter_map(|node| condition_of(answers, *node));
+    let mut running = Vec::from_iter(conditions.filter(|(_, it)| *it != Condition::Rebuilding));
     if !answers.is_majority(running.len()) && !answers.busy().is_empty() {
         // A replica that cannot read its state refuses all queries, but still votes.
         let survey = Survey::new(group, Query::ConditionOf(group.0).encode());
         let nodes = link.ask_voters(Survey { detour: Some(link.now_ms()), ..survey }).await?;
-        let conditions =
-            answers.busy().iter().filter_map(|it| wire::decode(nodes.by_node().get(it)?));
-        running.extend(conditions.filter(|it: &Condition| *it == Condition::Damaged));
+        let conditions = answers.busy().iter().filter_map(|node| condition_of(&nodes, *node));
+        running.extend(conditions.filter(|(_, it)| *it == Condition::Damaged));
     }
-    let is_intact = |(_, answer): &(_, &Bytes)| wire::decode(answer) == Some(Condition::Intact);
-    let intact = Vec::from_iter(answers.by_node().iter().filter(is_intact).map(|(node, _)| *node));
-    if !answers.is_majority(running.len()) || intact.is_empty() {
+    let is_enough = |voters: &[(NodeId, Condition)]| {
+        answers.is_majority(voters.len()) && voters.iter().any(|(_, it)| *it == Condition::Intact)
+    };
+    if !is_enough(&running) {
         return Ok(false);
     }
-    has_any_caught_up(link, group, &intact).await
-}
 
-/// Returns whether one of `nodes` has the entries that the local replica knows to be committed. One
-/// that lags may need a snapshot, which no damaged replica can send.
-async fn has_any_caught_up(link: &Link, group: GroupId, nodes: &[NodeId]) -> Result<bool, Failure> {
+    // A voter that lags may need a snapshot, and its source may turn out to be damaged too.
     let own = NodeId(link.shared().node);
-    let needed = link.status_on(own, group).await?.commit;
+    let (needed, mut current) = (link.status_on(own, group).await?.commit, Vec::new());
     for pause_ms in PAUSES_MS {
-        for node in nodes {
-            if link.status_on(*node, group).await?.commit >= needed {
-                return Ok(true);
+        for (node, condition) in std::mem::take(&mut running) {
+            match link.status_on(node, group).await.is_ok_and(|it| it.commit >= needed) {
+                true => current.push((node, condition)),
+                false => running.push((node, condition)),
             }
         }
-        link.sleep(pause_ms, "no intact replica has caught up").await?;
+        if is_enough(&current) {
+            return Ok(true);
+        }
+        link.sleep(pause_ms, "the other voters have not caught up").await?;
     }
     Ok(false)
+}
+
+fn condition_of(answers: &Answers, node: NodeId) -> Option<(NodeId, Condition)> {
+    Some((node, wire::decode(answers.by_node().get(&node)?)?))
 }
 
 fn describe<'a>(sides: impl Iterator<Item = &'a Vec<(NodeId, Digest)>>, index: u64) -> String {

@@ -211,19 +211,26 @@ impl Cluster {
         }
     }
 
-    /// Ends the run if only damaged states have some entries of a range. The intact replica was
-    /// away while the logs dropped those, so it takes a backup. No repair may have made that worse.
+    /// Ends the run if the intact replica of a range has missed entries that the damaged ones
+    /// cannot send: they do not run, or their logs no longer have them. No repair may have helped
+    /// to cause that.
     fn end_if_beyond_repair(&mut self) {
         let Some(spared) = self.service().settings.victim.map(|victim| victim.node) else { return };
         let is_lost = |group: &GroupId| {
-            let processes = &self.service().processes;
-            let Some(intact) = processes.get(&spared) else { return false };
-            let Ok((applied, _)) = intact.store().stored_state(*group) else { return false };
-            (0..self.plan.nodes).filter(|node| *node != spared).all(|node| {
-                let host = self.nodes[self.plan.place_of(node, *group)].host.as_ref();
-                host.is_some_and(|host| applied.next() < host.log.first(*group))
-                    && processes.get(&node).is_some_and(|it| !it.store().is_readable(*group))
-            })
+            let log = |node| {
+                let host = self.nodes[self.plan.place_of(node, *group)].host.as_ref()?;
+                Some((host.log.first(*group), host.log.last(*group)))
+            };
+            let Some((_, intact_end)) = log(spared) else { return false };
+            let others = || (0..self.plan.nodes).filter(|node| *node != spared);
+            let can_send = |node| {
+                let runs =
+                    self.replica_at(node, *group).is_some() && !self.has_stopped(node, *group);
+                let process = self.service().processes.get(&node);
+                runs && log(node).is_some_and(|(first, _)| first <= intact_end.next())
+                    || process.is_none_or(|it| it.store().is_readable(*group))
+            };
+            others().filter_map(log).any(|(_, last)| last > intact_end) && !others().any(can_send)
         };
         let Some(lost) = self.groups().into_iter().find(is_lost) else { return };
         if let Some((node, _)) = self.service().repairs.stopped.iter().find(|it| it.1 == lost) {
