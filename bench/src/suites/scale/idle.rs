@@ -140,7 +140,7 @@ fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchErro
 
 /// Measures the tick time and memory of a consensus core, extrapolating above [`CORE_GROUPS_MAX`].
 fn tick(core: &'static str, create: CreateIdle, groups: u64) -> Result<CoreOnly, BenchError> {
-    let measured = groups.min(CORE_GROUPS_MAX).max(1);
+    let measured = groups.clamp(1, CORE_GROUPS_MAX);
     let (mut idle, bytes_per_replica) = cores::create_idle(create, measured as usize)?;
     let per_tick = cores::time_ticks(idle.as_mut(), PEER_TICKS)?;
     idle.check()?;
