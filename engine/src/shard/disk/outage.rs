@@ -211,6 +211,7 @@ impl<S: Storage> Shard<S> {
             self.ctx.faults.note_failed_restore(group, cause);
         }
         self.disk.recount_unapplied(&mut self.ctx, &self.backlog, group);
+        self.drop_queued_entries(group);
     }
 
     /// Ends the pauses that are over, and continues the replays that wait for the WAL.
@@ -231,9 +232,7 @@ impl<S: Storage> Shard<S> {
                         &mut self.digests,
                         group,
                     ) {
-                        if self.disk.is_unreadable(group) {
-                            self.drop_queued_entries(group);
-                        }
+                        self.drop_queued_entries(group);
                         self.disk.queue_outage_job(group, Job::Reopen);
                     }
                 }
@@ -248,9 +247,19 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Leaves the queued entries to the replay. The replica would otherwise stop logging once its
-    /// queue is full, and its group may need it for a quorum until it is replaced.
-    fn drop_queued_entries(&mut self, group: GroupId) {
+    /// Leaves the queued entries of a paused, unreadable state machine to its replay. The replica
+    /// would otherwise stop logging once its queue is full, and its group may need it for a quorum
+    /// until it is replaced.
+    #[cold]
+    pub(super) fn drop_queued_entries(&mut self, group: GroupId) {
+        let stage = self.disk.outages.by_group.get(&group).map(|outage| outage.stage);
+        if !self.disk.is_unreadable(group) || !matches!(stage, Some(Stage::PausedUntil(_))) {
+            return;
+        }
+        // No replay follows such a job.
+        if self.disk.replicas[&group].jobs.iter().any(|job| job.repetition().is_some()) {
+            return;
+        }
         self.disk.watch(group).jobs.retain(|job| {
             if let Job::Digest(index) = job {
                 self.digests.finish(group, *index, None);

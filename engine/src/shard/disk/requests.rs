@@ -380,6 +380,7 @@ impl<S: Storage> Shard<S> {
             self.disk.paused.insert(group);
             // Cannot fail: the group exists.
             let _ = self.ctx.raft.pause_apply(group, true);
+            self.drop_queued_entries(group);
         }
     }
 
