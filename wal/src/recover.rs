@@ -27,7 +27,7 @@ use replay::{CheckpointChunks, Replay, last_end};
 use scan::{Scan, open_error_at_tail};
 
 /// The size of one read from a segment, in bytes.
-pub(crate) const READ_BYTES: usize = 1 << 20;
+pub const READ_BYTES: usize = 1 << 20;
 
 /// The source of segments: a directory or a simulated disk.
 pub trait Medium {

@@ -13,8 +13,9 @@ pub(crate) use self::episodes::LeaseEvent;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
 use crate::node::Node;
+use crate::plant::Plant;
 use crate::queue::Event;
-use crate::{NANOS_PER_MS, Nanos, Plant, Scenario};
+use crate::{NANOS_PER_MS, Nanos, Scenario};
 
 /// The rate of the slowest clock, in millionths. It is that of other runs, so that the bounds on
 /// recovery times still hold.

@@ -222,12 +222,15 @@ impl Cluster {
                 Some((host.log.first(*group), host.log.last(*group)))
             };
             let Some((_, intact_end)) = log(spared) else { return false };
+            // A replica that may have lost its log helps to elect no leader that has entries.
+            let is_voting =
+                self.replica_at(spared, *group).is_some_and(|it| !it.is_log_maybe_lost());
             let others = || (0..self.plan.nodes).filter(|node| *node != spared);
             let can_send = |node| {
                 let runs =
                     self.replica_at(node, *group).is_some() && !self.has_stopped(node, *group);
                 let process = self.service().processes.get(&node);
-                runs && log(node).is_some_and(|(first, _)| first <= intact_end.next())
+                runs && is_voting && log(node).is_some_and(|(first, _)| first <= intact_end.next())
                     || process.is_none_or(|it| it.store().is_readable(*group))
             };
             others().filter_map(log).any(|(_, last)| last > intact_end) && !others().any(can_send)
