@@ -233,6 +233,10 @@ impl<S: Storage> Shard<S> {
                         group,
                     ) {
                         self.drop_queued_entries(group);
+                        if self.disk.is_unreadable(group) {
+                            // A replay has no replies, and later ones would wait behind these.
+                            self.fail_disk_requests(group, io);
+                        }
                         self.disk.queue_outage_job(group, Job::Reopen);
                     }
                 }
