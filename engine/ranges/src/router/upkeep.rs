@@ -72,7 +72,7 @@ fn digest_of(answer: &Bytes) -> Option<Digest> {
     wire::decode::<Option<Digest>>(answer).flatten()
 }
 
-/// Succeeds if a majority of the voters keeps running and is up to date, and one of those is intact.
+/// Succeeds if a majority of the voters keeps running and has caught up, and one of them is intact.
 /// The caller's replica must already report that it is being rebuilt.
 pub(super) async fn confirm_stop(link: &Link, group: GroupId) -> Result<(), Failure> {
     let answers = link.ask_voters(Survey::new(group, Query::Condition.encode())).await?;
@@ -94,7 +94,7 @@ async fn can_spare_replica(
 ) -> Result<bool, Failure> {
     let conditions = answers.by_node().keys().filter_map(|node| condition_of(answers, *node));
     let mut running = Vec::from_iter(conditions.filter(|(_, it)| *it != Condition::Rebuilding));
-    if !answers.is_majority(running.len()) && !answers.busy().is_empty() {
+    if !answers.busy().is_empty() {
         // A replica that cannot read its state refuses all queries, but still votes.
         let survey = Survey::new(group, Query::ConditionOf(group.0).encode());
         let nodes = link.ask_voters(Survey { detour: Some(link.now_ms()), ..survey }).await?;
