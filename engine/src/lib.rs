@@ -72,6 +72,7 @@ pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;
 pub use api::evaluation::EvaluationBatch;
+pub use api::evaluator::{Evaluation, Evaluator};
 pub use api::footprint::Footprint;
 pub use api::health::{ClusterHealth, GroupHealth, ReplicaFault};
 pub use api::limits::Limits;

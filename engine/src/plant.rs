@@ -115,6 +115,12 @@ pub enum Plant {
     ExportNotSynced,
     /// A read on the shard's thread overtakes the entries that are queued for its state machine.
     ImmediateReadOvertakes,
+    /// A leader evaluates writes before it has applied a split, a merge or an earlier term.
+    EvaluationOvertakesEntries,
+    /// A leader proposes an evaluated entry although its log has changed since the evaluation.
+    OutdatedResultLogged,
+    /// A leader proposes the later results of an evaluation after it has refused one.
+    ResultsOutliveRefusal,
 }
 
 impl Plant {

@@ -100,5 +100,5 @@ pub use uring::{
     DIALED_KEEPALIVE, DIALED_SILENCE_MAX, OpenSocket, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,
 };
-pub use versions::{NodeVersions, next_incarnation};
+pub use versions::{NodeVersions, is_marked, mark_incarnation, next_incarnation};
 pub use watchdog::{BUSY_GRACE_TIMEOUTS, BusyNotifier, LoopProgress, Watchdog};

@@ -17,6 +17,8 @@ pub(crate) const VERSIONS_TAG: u8 = 0x56;
 const NODES_MAX: usize = 4096;
 /// Higher incarnations are not taken from another table, so that a successor always exists.
 const INCARNATION_MAX: u64 = u64::MAX / 2;
+/// The low bits of a marked incarnation. They are odd, so that a coarse clock never has them.
+const MARK: u16 = 0x9E37;
 
 /// Returns the incarnation of a starting node: `clock`, in Unix nanoseconds, unless it is not above
 /// `latest`, the highest incarnation that the node is known to have had.
@@ -26,6 +28,22 @@ const INCARNATION_MAX: u64 = u64::MAX / 2;
 #[must_use]
 pub fn next_incarnation(clock: u64, latest: u64, random: u32) -> u64 {
     if clock > latest { clock } else { latest.saturating_add(2 + u64::from(random)) }
+}
+
+/// Returns the lowest *marked* incarnation from `incarnation` on.
+///
+/// The mark tells an engine that evaluates writes from one of release 0.1.4. A hello has no free
+/// feature bit, and that release stores and passes on incarnations, also of nodes that are down.
+#[must_use]
+pub const fn mark_incarnation(incarnation: u64) -> u64 {
+    incarnation.saturating_add(MARK.wrapping_sub(incarnation as u16) as u64)
+}
+
+/// Returns whether an incarnation has the [mark](mark_incarnation). One in 65,536 of release 0.1.4
+/// has it by chance.
+#[must_use]
+pub const fn is_marked(incarnation: u64) -> bool {
+    incarnation as u16 == MARK
 }
 
 /// One start of a node.
@@ -58,7 +76,7 @@ impl NodeVersions {
 
     /// Returns the latest known incarnation of `node`; zero if none.
     #[must_use]
-    pub(crate) fn incarnation(&self, node: NodeId) -> u64 {
+    pub fn incarnation(&self, node: NodeId) -> u64 {
         self.runs.get(&node).map_or(0, |run| run.incarnation)
     }
 
@@ -155,6 +173,13 @@ mod tests {
             assert_eq!(NodeVersions::decode(&corrupt), None, "bit {bit}");
             assert_eq!(NodeVersions::decode(&bytes[..bit / 8]), None, "{} bytes", bit / 8);
         }
+    }
+
+    #[test]
+    fn a_mark_raises_an_incarnation_as_little_as_possible() {
+        let marked = [0, 0x9E37, 0x9E38, 0x7_0000].map(mark_incarnation);
+        assert_eq!(marked, [0x9E37, 0x9E37, 0x1_9E37, 0x7_9E37]);
+        assert!(marked.into_iter().all(is_marked) && !is_marked(0x9E38));
     }
 
     #[test]

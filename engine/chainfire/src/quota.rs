@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use server_common::memory;
+use flaredb_settings::memory;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between identical warnings.

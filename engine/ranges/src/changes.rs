@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
 use crate::spans::{Order, Span, Spans};
-use crate::storage::{Change, Pair};
+use crate::storage::{Change, Pair, Pairs, Snapshot};
 
 /// A second change is usually one of many.
 const FIRST_CAPACITY: usize = 28;
@@ -63,6 +63,40 @@ impl Changes {
             sorted.remove(&key);
         }
         many.cleared.insert((start, end));
+    }
+
+    /// Adds the changes that follow these.
+    pub(crate) fn extend(&mut self, later: Self) {
+        if self.is_empty() {
+            *self = later;
+            return;
+        }
+        let (cleared, values) = later.into_parts();
+        cleared.into_iter().for_each(|span| self.clear(span));
+        values.into_iter().for_each(|(key, value)| self.set(key, value));
+    }
+
+    /// Returns the cleared spans, in ascending order.
+    pub(crate) fn cleared(&self) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
+        match self {
+            Self::Many(many) => many.cleared.iter(),
+            Self::None | Self::One(_) => NO_SPANS.iter(),
+        }
+    }
+
+    /// Returns the changes of single keys.
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&Vec<u8>, &Option<Vec<u8>>)> {
+        let (one, many) = match self {
+            Self::None => (None, None),
+            Self::One((key, value)) => (Some((key, value)), None),
+            Self::Many(many) => (None, Some(&many.values)),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
+    }
+
+    /// Returns `snapshot` as it is after the changes.
+    pub(crate) fn over<'a>(&'a self, snapshot: &'a dyn Snapshot) -> impl Snapshot + 'a {
+        Overlaid { changes: self, snapshot }
     }
 
     /// Returns the new value of a key, if it has changed.
@@ -140,6 +174,30 @@ impl Many {
 
     fn sorted(&self) -> &BTreeSet<Vec<u8>> {
         self.sorted.get_or_init(|| self.values.keys().cloned().collect())
+    }
+}
+
+struct Overlaid<'a> {
+    changes: &'a Changes,
+    snapshot: &'a dyn Snapshot,
+}
+
+impl Snapshot for Overlaid<'_> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        match self.changes.get(key) {
+            Some(value) => Ok(value.map(<[u8]>::to_vec)),
+            None => self.snapshot.get(key),
+        }
+    }
+
+    fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        let read = |(start, end): Span| self.snapshot.range(&start, &end);
+        Box::new(self.changes.range(Order::Ascending, (start.to_vec(), end.to_vec()), read))
+    }
+
+    fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        let read = |(start, end): Span| self.snapshot.range_reverse(&start, &end);
+        Box::new(self.changes.range(Order::Descending, (start.to_vec(), end.to_vec()), read))
     }
 }
 

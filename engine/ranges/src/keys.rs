@@ -27,22 +27,30 @@ pub(crate) enum Space {
     Locks = 2,
     Receipts = 3,
     Buckets = 4,
-    /// This and the later ones hold the [outbox](crate::outbox) of a key.
+    /// This and the next three hold the [outbox](crate::outbox) of a key.
     Timers = 5,
     Channels = 6,
     Messages = 7,
     Failures = 8,
+    /// The parts of a large write set, until its last entry.
+    Parts = 9,
 }
 
 impl Space {
-    pub(crate) const REPLICATED: [Self; 7] = {
-        use Space::{Channels, Failures, Locks, Messages, Receipts, Rows, Timers};
-        [Rows, Locks, Receipts, Timers, Channels, Messages, Failures]
+    pub(crate) const REPLICATED: [Self; 8] = {
+        use Space::{Channels, Failures, Locks, Messages, Parts, Receipts, Rows, Timers};
+        [Rows, Locks, Receipts, Timers, Channels, Messages, Failures, Parts]
     };
-    pub(crate) const ALL: [Self; 8] = {
-        let [rows, locks, receipts, timers, channels, messages, failures] = Self::REPLICATED;
-        [rows, locks, receipts, Self::Buckets, timers, channels, messages, failures]
+    pub(crate) const ALL: [Self; 9] = {
+        let [rows, locks, receipts, timers, channels, messages, failures, parts] = Self::REPLICATED;
+        [rows, locks, receipts, Self::Buckets, timers, channels, messages, failures, parts]
     };
+
+    /// Returns the space and the path of an item's database key.
+    #[inline]
+    pub(crate) fn of_database_key(key: &[u8]) -> (Self, &[u8]) {
+        (Self::ALL[usize::from(key[0] - Self::Rows as u8)], &key[PREFIX_BYTES..])
+    }
 
     fn database_key(self, namespace: u64, path: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(PREFIX_BYTES + path.len());

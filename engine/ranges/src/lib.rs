@@ -36,7 +36,7 @@
 #![cfg_attr(not(feature = "database"), allow(dead_code, unused_imports, unreachable_pub))]
 
 #[cfg(all(panic = "abort", feature = "database"))]
-compile_error!("`ranges` needs `panic = \"unwind\"`, or one bad command would stop every replica");
+compile_error!("`ranges` needs `panic = \"unwind\"`, or each bad command would stop a node");
 
 mod agreement;
 mod bounds;

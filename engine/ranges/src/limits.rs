@@ -1,4 +1,4 @@
-//! Limits. Most decide the outcome of log entries, so a change needs a new entry format.
+//! Limits. Most decide the outcome of the batches in old logs, which must keep their meaning.
 
 /// The longest key, and the longest name of a row.
 pub const KEY_BYTES_MAX: usize = 4 << 10;

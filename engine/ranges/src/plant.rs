@@ -111,6 +111,14 @@ pub enum Plant {
     StaleEndsDoubt,
     /// A remote client reports the failure of a repetition, although the first attempt is in doubt.
     FailureEndsDoubt,
+    /// A leader evaluates a batch without the write sets in flight.
+    InFlightIgnored,
+    /// A read under a lease does not wait for the rows in an unapplied write set.
+    WriteSetHasNoFootprint,
+    /// Watchers and readers of several ranges do not learn of the rows in a write set.
+    WriteSetNotAnnounced,
+    /// A snapshot lacks the parts of a write set.
+    PartsNotInSnapshot,
 }
 
 impl Plant {

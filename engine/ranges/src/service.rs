@@ -11,9 +11,10 @@ use crate::wire::Fault;
 
 /// The logic of a key: commands change its [`Rows`], and queries read them.
 ///
-/// Every replica runs the same calls, so both methods must be **deterministic**: no clock, random
-/// number, I/O, mutable field or order of a `HashMap`. Use [`Rows::now`], and put other such values
-/// into the command. The methods run on a thread pool, and a panic fails only its request.
+/// The leader of the key's range runs a command, and replicates its changes. So the methods may use
+/// clocks, random numbers and hash maps, and may change between releases of the program. They may
+/// run more than once for a request, of which one run counts, so they **must have no outside
+/// effects**. They run on a thread pool. A panic or an endless loop fails only its request.
 ///
 /// The four types are encoded with postcard, which stores neither names nor types. Add variants at
 /// the end of an enum, and change nothing else. A recursive type may be nested up to

@@ -60,6 +60,10 @@ impl Spans {
         self.ends.insert(start, end);
     }
 
+    pub(crate) fn iter(&self) -> std::collections::btree_map::Iter<'_, Vec<u8>, Vec<u8>> {
+        self.ends.iter()
+    }
+
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.last_from(key).is_some_and(|(_, end)| *key < end[..])
     }

@@ -55,6 +55,7 @@ pub(crate) fn learn_versions(view: &NodeView, plan: &Plan) {
     let version = plan.service.map_or(COMMAND_VERSION, |it| it.command_version());
     for node in view.nodes().iter().filter(|node| node.id != view.node()) {
         view.note_command_version(node.id, version);
+        view.note_release(node.id, plan.service.is_some_and(|it| it.has_old_peers(view.node())));
     }
 }
 

@@ -179,8 +179,6 @@ pub enum Plant {
     RestoreReusesNamespace,
     /// A store destroys a state with all rows of its namespace.
     DestroyIgnoresBounds,
-    /// The service stores a counter that it keeps in memory, so it is not deterministic.
-    ServiceKeepsState,
     /// A leader commits a transaction's vote that a lease holder lacks, and other groups act on it.
     VoteReleasedEarly,
     /// The host reads its clock before its sockets, and is paused in between.

@@ -10,6 +10,7 @@ mod damage;
 mod history;
 mod lateness;
 mod lists;
+mod noise;
 mod outboxes;
 mod relays;
 mod round_trips;
@@ -19,7 +20,6 @@ use std::time::Duration;
 
 use self::clients::Clients;
 use self::lists::{Command, Lists};
-use crate::plant::Plant;
 use crate::{Options, Scenario, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
@@ -56,16 +56,17 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
     } else if scenario.lateness {
         lateness::run(seed, options)
     } else {
-        run_lists(seed, options, scenario.plant() == Some(Plant::ServiceKeepsState))
+        run_lists(seed, options)
     };
     engine::internal::plant_switch::clear();
     report
 }
 
-fn run_lists(seed: u64, options: Options, has_state: bool) -> ScenarioReport {
+fn run_lists(seed: u64, options: Options) -> ScenarioReport {
     let retention = if seed % 3 == 1 { Duration::from_secs(1) } else { RETENTION };
-    let simulation = Simulation::new(move || Lists::new(has_state))
+    let simulation = Simulation::new(Lists::default)
         .spare_nodes(2)
+        .dividing_write_sets(seed.is_multiple_of(4).then_some(200))
         .faults_for(Duration::from_secs(5 + seed % 10))
         .options(options)
         .placement(|placement| {

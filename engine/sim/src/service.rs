@@ -55,7 +55,8 @@ use crate::{NANOS_PER_MS, Nanos, Scenario};
 
 /// The invariants of every simulated service.
 pub(crate) const INVARIANTS: &[&str] = &[
-    "Deterministic Service: The replicas of a range have equal digests at equal indexes.",
+    "Equal Replicas: The replicas of a range have equal digests at equal indexes.",
+    "Results In Place: Each write set is logged directly after the entries that it was computed on.",
     "One Owner: No two ranges have the same key, and after healing every key has a range. In a \
      node's database, each row belongs to exactly one replica or part.",
     "Damage Is Contained: No merge of three voters takes a wrong row to another node.",
@@ -81,11 +82,24 @@ pub(crate) struct ServicePlan {
     /// The number of nodes in the node table. The later ones are spares.
     members: usize,
     command_version: u8,
+    /// This many of the first nodes believe that a peer runs the last release.
+    upgrading_nodes: usize,
+    /// A larger write set comes in parts.
+    write_set_bytes: Option<usize>,
 }
 
 impl ServicePlan {
     pub(crate) fn command_version(self) -> u8 {
         self.command_version
+    }
+
+    /// Whether the leaders on a node log commands, which every replica then runs.
+    pub(crate) fn has_old_peers(self, node: NodeId) -> bool {
+        node.0 <= self.upgrading_nodes as u64
+    }
+
+    pub(crate) fn write_set_bytes(self) -> Option<usize> {
+        self.write_set_bytes
     }
 
     pub(crate) fn configure(self, config: &mut EngineConfig) {
@@ -169,8 +183,9 @@ impl Cluster {
     fn for_service(seed: u64, settings: Settings, inboxes: Vec<Inbox>, now: Nanos) -> Self {
         let mut rng = Rng::new(seed.wrapping_add(now));
         let mut plan = Plan::draw(&mut rng, settings.options);
-        let Settings { nodes: members, command_version, .. } = settings;
-        plan.service = Some(ServicePlan { members, command_version });
+        let Settings { nodes: members, command_version, upgrading_nodes, .. } = settings;
+        let write_set_bytes = settings.write_set_bytes;
+        plan.service = Some(ServicePlan { members, command_version, upgrading_nodes, write_set_bytes });
         (plan.nodes, plan.replicas) = (inboxes.len(), members.min(3));
         plan.shards = [1, 1, 1, 2][rng.index(4)];
         (plan.groups, plan.clients, plan.objects) = (FIRST_RANGE.number(), 0, Vec::new());

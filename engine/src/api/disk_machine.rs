@@ -8,6 +8,7 @@ use raft_core::{GroupId, Index};
 
 use super::apply_batch::ApplyBatch;
 use super::disk_space::DiskSpace;
+use super::evaluator::Evaluator;
 use super::footprint::Footprint;
 use super::mailbox::Mailbox;
 use super::splits::Splits;
@@ -100,6 +101,36 @@ pub trait DiskStateMachine: 'static {
     fn expire_read(&mut self, query: &[u8]) -> Option<Vec<u8>> {
         let _ = query;
         None
+    }
+
+    /// Returns whether the leader passes this write to an [evaluator](Self::evaluator), and logs
+    /// the result in its place. This runs on the shard's thread.
+    ///
+    /// `apply` must still accept the write itself if release 0.1.4 of the engine did: leaders log
+    /// it unchanged while a node [runs that release](crate::NodeView::has_old_peers).
+    #[must_use]
+    fn is_evaluated(write: &[u8]) -> bool {
+        let _ = write;
+        false
+    }
+
+    /// Pins the current state for the evaluation of the next writes. Like a
+    /// [view](Self::read_view), the evaluator must not see later changes.
+    ///
+    /// Unless it `may_block`, **this runs on the shard's thread**, under the rules of
+    /// [`read_immediately`](Self::read_immediately). Return `None` to be called again on the pool.
+    fn evaluator(&mut self, may_block: bool) -> MachineResult<Option<Evaluator>> {
+        let _ = may_block;
+        Err("an evaluated write needs `DiskStateMachine::evaluator`; implement it".into())
+    }
+
+    /// Returns whether the running evaluator is given up. It is asked 16 times per election
+    /// timeout. The writes then go to a new evaluator, which must fail the one that was at fault.
+    ///
+    /// The old one keeps its thread and its pinned state until it returns, possibly after the state
+    /// machine was dropped. One that runs for 16 election timeouts counts as a stalled database.
+    fn expire_evaluation(&mut self) -> bool {
+        false
     }
 
     /// Makes the current state durable. The engine may then compact the log.

@@ -14,6 +14,7 @@ pub(crate) mod disk_machine;
 pub(crate) mod disk_space;
 pub(crate) mod error;
 pub(crate) mod evaluation;
+pub(crate) mod evaluator;
 pub(crate) mod footprint;
 pub(crate) mod health;
 pub(crate) mod id_map;

@@ -6,10 +6,11 @@
 
 pub(crate) mod leases;
 mod security;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -62,18 +63,12 @@ struct Nodes {
     command_versions: BTreeMap<NodeId, u8>,
     /// Peers with a lower version are refused, so any that returns has at least this one.
     oldest_command_version: u8,
+    /// The peers that ran release 0.1.4 when they were last seen.
+    old_peers: Vec<NodeId>,
     /// The shard count of each peer, from its last handshake.
     shards: BTreeMap<NodeId, usize>,
     /// The addresses from [`NodeView::set_peer_addrs`].
     peer_addrs: BTreeMap<NodeId, Vec<SocketAddr>>,
-}
-
-impl Nodes {
-    fn lowest_command_version(&self, except: NodeId) -> u8 {
-        let peers = self.specs.iter().filter(|spec| spec.id != except);
-        let versions = peers.map(|spec| self.command_versions.get(&spec.id).copied().unwrap_or(0));
-        versions.min().unwrap_or(u8::MAX).max(self.oldest_command_version)
-    }
 }
 
 /// A node's view of the cluster, and its metrics. Readable from any thread.
@@ -84,8 +79,9 @@ pub struct NodeView {
     cluster_uuid: OnceLock<u128>,
     peer_addr: Option<SocketAddr>,
     nodes: ReadMostly<Nodes>,
-    /// Derived from `nodes`, so that a request can read it without the lock.
+    /// These two are derived from `nodes`, so that a request can read them without the lock.
     lowest_peer_command_version: AtomicU8,
+    has_old_peers: AtomicBool,
     groups: ReadMostly<Vec<GroupSpec>>,
     /// Indexed by group number, starting at 1. Chunks are allocated on first use.
     leaders: Vec<OnceLock<Box<Leaders>>>,
@@ -120,6 +116,7 @@ impl NodeView {
             connected: vec![node],
             command_versions: BTreeMap::new(),
             oldest_command_version: 0,
+            old_peers: Vec::new(),
             shards: BTreeMap::new(),
             peer_addrs: BTreeMap::new(),
         };
@@ -129,6 +126,7 @@ impl NodeView {
             cluster_uuid: OnceLock::new(),
             peer_addr: nodes.specs.iter().find(|spec| spec.id == node).map(|spec| spec.peer_addr),
             lowest_peer_command_version: nodes.lowest_command_version(node).into(),
+            has_old_peers: AtomicBool::default(),
             nodes: ReadMostly::new(nodes, shards),
             groups: ReadMostly::new(groups, shards),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
@@ -257,7 +255,7 @@ impl NodeView {
         self.nodes.update(|all| {
             all.connected.retain(|id| nodes.iter().any(|node| node.id == *id));
             all.specs = Arc::new(nodes);
-            self.update_lowest_command_version(all);
+            self.update_versions(all);
         });
     }
 
@@ -352,47 +350,6 @@ impl NodeView {
                 nodes.connected.push(id);
             }
         });
-    }
-
-    /// Sets the command version below which the handshake refuses a peer.
-    pub(crate) fn set_oldest_command_version(&self, version: u8) {
-        self.nodes.update(|nodes| {
-            nodes.oldest_command_version = version;
-            self.update_lowest_command_version(nodes);
-        });
-    }
-
-    /// Records the highest command version that a node supports.
-    pub fn note_command_version(&self, id: NodeId, version: u8) {
-        // The record of a node that is down may be older than the upgrade of all stopped nodes.
-        let version = version.max(self.nodes.read().oldest_command_version);
-        if self.command_version(id) == Some(version) {
-            return;
-        }
-        self.nodes.update(|nodes| {
-            nodes.command_versions.insert(id, version);
-            self.update_lowest_command_version(nodes);
-        });
-    }
-
-    fn update_lowest_command_version(&self, nodes: &Nodes) {
-        let lowest = nodes.lowest_command_version(self.node);
-        self.lowest_peer_command_version.store(lowest, Ordering::Relaxed);
-    }
-
-    /// Returns the highest command version that every peer is known to support: 0 if the version of
-    /// one is unknown, and `u8::MAX` if there is no peer. Takes no lock.
-    #[inline]
-    #[must_use]
-    pub fn lowest_peer_command_version(&self) -> u8 {
-        self.lowest_peer_command_version.load(Ordering::Relaxed)
-    }
-
-    /// Returns the last known command version of a peer, which may be down: from its handshake,
-    /// from the data directory or from another node. Returns `None` if none of them tells.
-    #[must_use]
-    pub fn command_version(&self, id: NodeId) -> Option<u8> {
-        self.nodes.read().command_versions.get(&id).copied()
     }
 
     /// Records the shard count of a peer.

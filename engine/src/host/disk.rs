@@ -70,6 +70,7 @@ impl Host {
             disk.take_reads(&mut |(group, serial, reply)| {
                 shard.finish_disk_read(group, serial, reply, io);
             });
+            disk.take_rounds(&mut |round| shard.finish_evaluation(&round, io));
             disk.take_reports(&mut |report| {
                 if report.has_opened() {
                     opened.push(report.group());

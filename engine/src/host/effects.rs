@@ -18,7 +18,7 @@ use crate::api::request::{Outcome, RequestError};
 use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::disk::DiskWorkers;
 use crate::io::snapshot::worker::Worker;
-use crate::shard::disk::StartedRead;
+use crate::shard::disk::{EvaluationRound, StartedRead};
 use crate::shard::{ControlMessage, Effects, Persisted, SnapshotJob};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::transport::peer::PeerConnections;
@@ -72,6 +72,13 @@ impl Effects for HostEffects<'_> {
         query: &Bytes,
     ) -> Option<StartedRead> {
         self.disk.as_mut()?.read_immediately(group, serial, query)
+    }
+
+    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+        match &mut self.disk {
+            Some(disk) => disk.evaluate_immediately(round),
+            None => Some(round),
+        }
     }
 
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {

@@ -242,6 +242,7 @@ impl Host {
         self.shard.monitor_mut().connected((node, peer.shard()), is_relayed);
         if let Some(hello) = self.peers.hello(peer) {
             self.view.note_command_version(node, hello.command_version);
+            self.view.note_release(node, !net::is_marked(hello.incarnation));
         }
         if self.represents_node(peer) {
             self.open_node_messages(peer);

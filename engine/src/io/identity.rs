@@ -276,7 +276,8 @@ pub(crate) fn open(
         }
         Err(e) => return Err(failed(e)),
     }
-    record.incarnation = net::next_incarnation(clock, latest, random_id().map_err(failed)? as u32);
+    let step = random_id().map_err(failed)? as u32;
+    record.incarnation = net::mark_incarnation(net::next_incarnation(clock, latest, step));
     if state.is_new() || cluster::state_of(&config.data).map_err(failed)? != Some(state) {
         cluster::store(&config.data, &state.in_run(record.incarnation)).map_err(failed)?;
     }

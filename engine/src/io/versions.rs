@@ -39,16 +39,19 @@ impl KnownVersions {
         &self.table
     }
 
-    /// Records the hello of a connected peer. If its command version is news, returns a table of
-    /// only that node, for the other peers.
+    /// Records the hello of a connected peer. If its command version or its release is news,
+    /// returns a table of only that node, for the other peers.
     pub(crate) fn observe(&mut self, hello: &Hello, view: &NodeView) -> Option<Vec<u8>> {
-        let before = self.table.command_version(hello.node);
+        let versions = |table: &NodeVersions| {
+            (table.command_version(hello.node), net::is_marked(table.incarnation(hello.node)))
+        };
+        let before = versions(&self.table);
         if self.table.observe(hello) {
             self.save(view);
         }
         let mut change = NodeVersions::default();
         change.observe(hello);
-        (before != Some(hello.command_version)).then(|| change.encode())
+        (before != versions(&change)).then(|| change.encode())
     }
 
     /// Takes from a peer's table what it knows about the nodes that are not connected.
@@ -65,7 +68,10 @@ impl KnownVersions {
 
     fn publish(&self, view: &NodeView) {
         let peers = self.table.command_versions().filter(|(node, _)| *node != view.node());
-        peers.for_each(|(node, version)| view.note_command_version(node, version));
+        for (node, version) in peers {
+            view.note_command_version(node, version);
+            view.note_release(node, !net::is_marked(self.table.incarnation(node)));
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
 
-use super::disk::StartedRead;
+use super::disk::{EvaluationRound, StartedRead};
 use super::membership::control::ControlMessage;
 use super::snapshot::jobs::SnapshotJob;
 use crate::api::reply::ReplyTo;
@@ -68,6 +68,11 @@ pub(crate) trait Effects {
         _query: &Bytes,
     ) -> Option<StartedRead> {
         None
+    }
+
+    /// Likewise offers an evaluation, and returns it if it needs a task.
+    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+        Some(round)
     }
 
     /// Returns the shard's uptime, used only to time its work. Constant without a clock.

@@ -170,7 +170,7 @@ impl<S: Storage> Shard<S> {
         self.leader_reads.has_open()
             || self.has_backlog()
             || self.ctx.raft.has_ready() && !self.repair.is_founding()
-            || self.evaluations.has_ready(&self.ctx, &self.cuts, &self.staged)
+            || self.evaluations.has_ready(&self.ctx, &self.cuts, &self.staged, &self.disk)
             || self.forwarding.next_deadline(&self.ctx).is_some_and(|at| at <= self.ctx.now)
     }
 

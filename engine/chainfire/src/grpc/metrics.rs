@@ -10,7 +10,7 @@ use crate::node::Condition;
 
 /// Returns resident memory in bytes, open file descriptors and their limit.
 fn process_usage() -> Option<[u64; 3]> {
-    let memory = server_common::memory::resident_bytes();
+    let memory = flaredb_settings::memory::resident_bytes();
     let files = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
     Some([memory, files, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)])
 }

@@ -43,7 +43,7 @@ impl Config {
     /// Derives the memory limit from the cgroup's, unless it is set. The other half is for buffers,
     /// snapshots and free pages.
     pub(crate) fn with_cgroup_limit(mut self, nodes_in_process: u64) -> Self {
-        let share = || Some(server_common::memory::cgroup_bytes()? / 2 / nodes_in_process);
+        let share = || Some(flaredb_settings::memory::cgroup_bytes()? / 2 / nodes_in_process);
         self.values.memory_bytes_max = self.values.memory_bytes_max.or_else(share);
         self
     }

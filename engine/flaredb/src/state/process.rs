@@ -2,7 +2,7 @@
 
 use std::fs::read_to_string;
 
-pub(crate) use server_common::memory::{
+pub(crate) use flaredb_settings::memory::{
     cgroup_bytes, machine_bytes, resident_bytes, resident_peak_bytes, used_bytes,
 };
 

@@ -197,7 +197,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             let expected = match (key.as_str(), default) {
                 ("cores", "auto") => cores.to_string(),
                 (_, "2 x cores x nodes") => (2 * cores * 3).to_string(),
-                ("memory_bytes_max", _) => server_common::memory::cgroup_bytes()
+                ("memory_bytes_max", _) => flaredb_settings::memory::cgroup_bytes()
                     .map_or(format!("({default})"), |limit| (limit / 2).to_string()),
                 (_, "none" | "no limit" | "all allowed") => format!("({default})"),
                 _ => default.to_owned(),

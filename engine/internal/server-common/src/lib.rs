@@ -15,7 +15,6 @@ pub mod backup_pace;
 pub mod browsers;
 #[cfg(feature = "engine")]
 pub mod certs;
-mod cgroup;
 pub mod cluster_name;
 pub mod config_file;
 pub mod connections;
@@ -26,7 +25,6 @@ pub mod http;
 pub mod http_client;
 pub mod kubernetes;
 pub mod log;
-pub mod memory;
 mod output;
 pub mod password;
 pub mod ports;

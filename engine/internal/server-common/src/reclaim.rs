@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
-use crate::memory::used_bytes;
+use flaredb_settings::memory::used_bytes;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A smaller amount of memory is not worth any work.

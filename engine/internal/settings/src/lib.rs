@@ -1,5 +1,5 @@
-//! The values in settings, so that the libraries and the servers read them alike. It is internal to
-//! them, and its API may change in any release.
+//! The values in settings and the limits on memory, so that the libraries and the servers read them
+//! alike. It is internal to them, and its API may change in any release.
 //!
 //! ```
 //! use flaredb_settings::values::parse_size;
@@ -10,6 +10,8 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+mod cgroup;
+pub mod memory;
 pub mod ordinal;
 pub mod text;
 pub mod values;

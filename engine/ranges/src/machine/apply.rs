@@ -1,4 +1,4 @@
-//! Applies log entries.
+//! Applies log entries to a replica, and batches to its [draft](super::evaluation).
 
 use std::io;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use engine::{ApplyBatch, GroupId, LogId};
 
 use super::merge::PageEnd;
+use super::pauses::PinOrder;
 use super::receipts::{Receipt, ReceiptName};
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Metadata};
 use crate::bounds::{Bounds, copy};
@@ -24,12 +25,14 @@ use crate::wire::{
 /// Enough for the usual reply to a batch of writes.
 const REPLY_CAPACITY: usize = 256;
 
-/// A state machine during one call of `apply`.
+/// A state machine during one call of `apply`, or a draft during one entry.
 pub(super) struct Applier<'a> {
     pub(super) machine: &'a mut Machine,
     pub(super) snapshot: &'a dyn Snapshot,
-    /// The same snapshot, for a pin that outlasts the call.
-    pub(super) pinned: &'a Arc<dyn Snapshot>,
+    /// The same snapshot, for a pin that outlasts the call. A draft has none.
+    pub(super) pinned: Option<&'a Arc<dyn Snapshot>>,
+    /// The pin that a draft leaves to the replicas. It ends the batch.
+    pub(super) pin_order: Option<PinOrder>,
     pub(super) running: &'a RunningGuard<'a>,
     /// The size of the rows that the current batch has written.
     pub(super) written_bytes: usize,
@@ -44,13 +47,15 @@ pub(super) struct Applier<'a> {
 impl<'a> Applier<'a> {
     pub(super) fn new(
         machine: &'a mut Machine,
-        pinned: &'a Arc<dyn Snapshot>,
+        snapshot: &'a dyn Snapshot,
+        pinned: Option<&'a Arc<dyn Snapshot>>,
         running: &'a RunningGuard<'a>,
     ) -> Self {
         Self {
             machine,
-            snapshot: &**pinned,
+            snapshot,
             pinned,
+            pin_order: None,
             running,
             written_bytes: 0,
             depth_max: DEPTH_MAX,
@@ -76,26 +81,44 @@ impl<'a> Applier<'a> {
     /// Fails only if the database does, or returns wrong items.
     pub(super) fn apply_all(mut self, batch: &mut ApplyBatch<'_>) -> io::Result<()> {
         while let Some((id, entry, reply)) = batch.next_entry() {
-            self.apply(id, entry, reply)?;
+            if !self.apply(id, entry, reply)? {
+                batch.defer(id);
+                batch.complete(id, None);
+            }
         }
         self.machine.items.balance_buckets(self.snapshot)
     }
 
-    /// A malformed entry gets an empty reply.
-    fn apply(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
+    /// Returns false if the entry's request must be sent again. A malformed entry gets an empty
+    /// reply.
+    pub(super) fn apply(
+        &mut self,
+        id: LogId,
+        entry: &[u8],
+        reply: &mut Vec<u8>,
+    ) -> io::Result<bool> {
         self.machine.progress.applied = id.index.0;
         if entry.starts_with(SPLIT_PREFIX) {
             self.machine.changes += 1;
-            return self.apply_split(id, entry, reply);
+            self.take_parts()?;
+            return self.apply_split(id, entry, reply).map(|()| true);
         }
-        let Some((class, mut body)) = Class::of(entry) else { return Ok(()) };
+        let Some((class, mut body)) = Class::of(entry) else { return Ok(true) };
         if class.version > self.machine.descriptor.version {
             self.machine.descriptor_mut().version = class.version;
         }
         self.depth_max = class.depth_max();
         let entry = wire::take(&mut body);
         self.machine.changes += u64::from(!matches!(entry, Some(Entry::Compare)));
+        let parts = match entry {
+            Some(Entry::Part(_)) => Vec::new(),
+            _ => self.take_parts()?,
+        };
         match entry {
+            Some(Entry::WriteSet { id: expected, hash }) => {
+                return self.apply_write_set((id, expected), hash, (parts, body), reply);
+            }
+            Some(Entry::Part(number)) => self.store_part(number, body)?,
             Some(Entry::Batch(header)) => {
                 reply.extend_from_slice(&self.apply_once(class, &header, None, body)?)
             }
@@ -137,7 +160,7 @@ impl<'a> Applier<'a> {
             }
             None => {}
         }
-        Ok(())
+        Ok(true)
     }
 
     fn append_page(&self, reply: &mut Vec<u8>) {
@@ -199,7 +222,8 @@ impl<'a> Applier<'a> {
         Ok(encode(&reply))
     }
 
-    /// Returns the texts of errors apart from the reply, because the state must not depend on them.
+    /// Returns the texts of errors apart from the reply. They differ between builds of a program,
+    /// and each replica stores the reply of a batch in an old log.
     fn serve_batch(
         &mut self,
         mut requests: &[u8],
@@ -210,7 +234,8 @@ impl<'a> Applier<'a> {
             (Arc::clone(&self.machine.gauges), Vec::with_capacity(REPLY_CAPACITY));
         let (mut responses, mut tally) = (ServedWriter::new(&mut reply), gauges.tally());
         self.written_bytes = 0;
-        while responses.bytes() < BATCH_REPLY_BYTES && self.written_bytes < OUTPUT_BYTES_MAX {
+        while responses.bytes() < BATCH_REPLY_BYTES && (responses.count() == 0 || self.has_room()) {
+            self.running.set_request(responses.count());
             let single = Single::split(requests).filter(|(it, _)| self.is_uncontended(it.key));
             let mut response = if let Some((single, rest)) = single {
                 requests = rest;
@@ -239,6 +264,14 @@ impl<'a> Applier<'a> {
         responses.finish(bounds.as_ref());
         tally.finish();
         Ok((reply.into(), error_texts))
+    }
+
+    /// Returns whether the current batch can take a further request or message.
+    #[inline]
+    pub(super) fn has_room(&self) -> bool {
+        self.written_bytes < OUTPUT_BYTES_MAX
+            && self.pin_order.is_none()
+            && !self.running.must_end_batch()
     }
 
     fn apply_split(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {

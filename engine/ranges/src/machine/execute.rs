@@ -198,9 +198,7 @@ impl Executor<'_> {
     ) -> Result<bool, Interruption> {
         let (key, start) = (rows.key(), reply.len());
         rows.run(|rows| {
-            if !self.running.begin_call(position, key, input) {
-                return Err(too_slow(key));
-            }
+            self.running.begin_call(position, key, input).map_err(|it| it.fault(key))?;
             match kind {
                 StepKind::Clear => {
                     rows.clear(..);
@@ -217,13 +215,6 @@ impl Executor<'_> {
             check_reply_size(earlier_bytes + reply.len() - start).map(|()| true)
         })
     }
-}
-
-pub(super) fn too_slow(key: &[u8]) -> Fault {
-    Fault::TooLarge(format!(
-        "the query for key \"{}\" takes longer than 8 election timeouts; read in pages",
-        key.escape_ascii()
-    ))
 }
 
 #[inline]

@@ -6,16 +6,24 @@
 
 use engine::Footprint;
 
+use super::write_set::{self, Change, Operation, WrittenKeys};
+use crate::keys::{Space, parse_path};
+use crate::plant::Plant;
 use crate::wire::request::{Deliver, Fire, IsHeld, Read, Unlock, Watch};
-use crate::wire::{self, Claim, Class, Entry, Mode, Query, Request, Single};
+use crate::wire::{self, Claim, Class, Entry, Mode, Query, Request, Single, WRITE_SET_FORMAT};
 
 /// A larger batch is not examined, because decoding copies it on the shard's thread.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Returns `None` if the entry may change any key.
 pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
-    let mut body = small_body(entry)?;
+    let (class, mut body) = Class::of(entry)?;
+    if class.format != WRITE_SET_FORMAT {
+        small_body(entry)?;
+    }
     match wire::take::<Entry>(&mut body)? {
+        Entry::WriteSet { hash: None, .. } => return add_write_set(body, footprint),
+        Entry::Part(_) => return Some(()),
         Entry::Batch(_) => {}
         // A query with a time must wait for it, even if it writes no key.
         Entry::TimedBatch(header, _) => footprint.add_key(&header.anchor),
@@ -67,6 +75,33 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             | Request::Clear(_) => {
                 return None;
             }
+        }
+    }
+    Some(())
+}
+
+fn add_write_set(mut rest: &[u8], footprint: &mut Footprint) -> Option<()> {
+    let (header, _) = write_set::take_start(&mut rest)?;
+    if header.time_ms.is_some() {
+        // A query with a time must wait for it, and conflicts with any key.
+        footprint.add_key(b"");
+    }
+    let mut written = WrittenKeys::default();
+    while !rest.is_empty() {
+        let change = Change::take(&mut rest)?;
+        let is_read = match change.space {
+            Space::Rows => !Plant::WriteSetHasNoFootprint.is_enabled(),
+            // An exclusive lock has no name. A waiter asks for the end of any lock.
+            Space::Locks => {
+                change.operation == Operation::Delete || parse_path(change.path).1.is_empty()
+            }
+            _ => false,
+        };
+        if is_read && change.has_several_keys() {
+            return None;
+        }
+        if let Some(key) = is_read.then(|| written.add(change.path)).flatten() {
+            footprint.add_key(key);
         }
     }
     Some(())

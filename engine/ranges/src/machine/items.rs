@@ -1,6 +1,8 @@
 //! The staged changes of a replica's items, and the indexes of them that it keeps in memory.
 //!
-//! Each change also updates the [sums](super::sums) of its bucket, which are committed with it.
+//! Each change also updates the [sums](super::sums) of its bucket, which are committed with it. The
+//! items of a [draft](super::evaluation) are never committed, so they have no buckets, and a change
+//! reads nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,9 +29,11 @@ pub(super) struct Items {
     buckets: BTreeMap<Vec<u8>, Sums>,
     /// The fences of the buckets that have changed or ended since they were staged.
     changed: BTreeSet<Vec<u8>>,
+    /// In a draft, it has only upper bounds for the timers and the messages.
     total: Sums,
     /// A larger bucket is divided.
     bucket_bytes: u64,
+    is_draft: bool,
 }
 
 impl Items {
@@ -62,7 +66,19 @@ impl Items {
         let mut total = Sums::default();
         buckets.values().for_each(|sums| total.add(sums));
         let (layout, locks, staged) = (Arc::new(layout), Arc::new(locks), Changes::default());
-        Ok(Self { layout, locks, staged, buckets, changed, total, bucket_bytes })
+        Ok(Self { layout, locks, staged, buckets, changed, total, bucket_bytes, is_draft: false })
+    }
+
+    /// Returns the committed items, for a draft.
+    pub(super) fn draft(&self) -> Self {
+        let (staged, buckets, changed) = Default::default();
+        let (layout, locks) = (Arc::clone(&self.layout), Arc::clone(&self.locks));
+        Self { layout, locks, staged, buckets, changed, is_draft: true, ..*self }
+    }
+
+    #[inline]
+    pub(super) fn is_draft(&self) -> bool {
+        self.is_draft
     }
 
     pub(super) fn layout(&self) -> &Arc<Layout> {
@@ -100,7 +116,32 @@ impl Items {
         path: Vec<u8>,
         value: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        let key = self.layout.to_database_key(space, path);
+        self.set_key(snapshot, space, self.layout.to_database_key(space, path), value)
+    }
+
+    /// Like [`Items::set`], and copies its arguments.
+    pub(super) fn put(
+        &mut self,
+        snapshot: &dyn Snapshot,
+        space: Space,
+        path: &[u8],
+        value: Option<&[u8]>,
+    ) -> io::Result<()> {
+        let key = self.layout.database_key(space, path);
+        self.set_key(snapshot, space, key, value.map(<[u8]>::to_vec))
+    }
+
+    #[inline]
+    fn set_key(
+        &mut self,
+        snapshot: &dyn Snapshot,
+        space: Space,
+        key: Vec<u8>,
+        value: Option<Vec<u8>>,
+    ) -> io::Result<()> {
+        if self.is_draft {
+            return self.stage_in_draft(space, key, value);
+        }
         let replacing = |old: Option<&[u8]>| {
             Replacement::new(space, &key[PREFIX_BYTES..], old, value.as_deref())
         };
@@ -119,8 +160,11 @@ impl Items {
         old: Option<&[u8]>,
         value: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        let replacement = Replacement::new(space, path, old, value.as_deref());
-        self.stage(self.layout.database_key(space, path), &replacement, value)
+        let key = self.layout.database_key(space, path);
+        if self.is_draft {
+            return self.stage_in_draft(space, key, value);
+        }
+        self.stage(key, &Replacement::new(space, path, old, value.as_deref()), value)
     }
 
     /// Stages a row whose path is above those of all items. It starts a bucket once the last one is
@@ -153,6 +197,25 @@ impl Items {
         Ok(())
     }
 
+    #[inline]
+    fn stage_in_draft(
+        &mut self,
+        space: Space,
+        key: Vec<u8>,
+        value: Option<Vec<u8>>,
+    ) -> io::Result<()> {
+        let path = &key[PREFIX_BYTES..];
+        match (space, value.as_deref()) {
+            (Space::Locks, value) => Arc::make_mut(&mut self.locks).update(path, value)?,
+            (Space::Timers | Space::Messages, Some(value)) => {
+                self.total.add(&Sums::of_item(space, path, value));
+            }
+            _ => {}
+        }
+        self.staged.set(key, value);
+        Ok(())
+    }
+
     /// Stages the deletion of the items from the path `start` to `end`, which must not be locks.
     /// Only those in the first and the last bucket are read.
     pub(super) fn clear(
@@ -162,8 +225,23 @@ impl Items {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> io::Result<()> {
+        if self.is_draft || self.subtract(snapshot, space, start, end)? {
+            let spans = self.layout.intervals(space, start, end);
+            spans.into_iter().for_each(|span| self.staged.clear(span));
+        }
+        Ok(())
+    }
+
+    /// Removes the items from `start` to `end` from the sums. Returns whether there are any.
+    fn subtract(
+        &mut self,
+        snapshot: &dyn Snapshot,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> io::Result<bool> {
         if self.total.items_in(space) == 0 {
-            return Ok(());
+            return Ok(false);
         }
         let before = self.total;
         for (fence, next) in self.buckets_within(start, end) {
@@ -176,11 +254,7 @@ impl Items {
                 self.update(&fence, |sums| sums.subtract(&deleted));
             }
         }
-        if self.total != before {
-            let spans = self.layout.intervals(space, start, end);
-            spans.into_iter().for_each(|span| self.staged.clear(span));
-        }
-        Ok(())
+        Ok(self.total != before)
     }
 
     /// Reads the buckets that have paths from `start` to `end`, and fails if one has wrong items.

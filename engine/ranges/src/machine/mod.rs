@@ -1,5 +1,8 @@
 //! The state machine of a range.
 //!
+//! The leader runs each batch in an `evaluation`, and logs its `write_set`. Both steps use the
+//! `Applier`, which also applies the batches in the logs of earlier releases.
+//!
 //! # Invariants
 //! - Rows, locks, receipts and outboxes are stored under keys, and go wherever their keys go.
 //! - The log's time also goes with the keys. Only an operator lowers it.
@@ -9,6 +12,7 @@
 //! - Items leave a replica, in a page or a snapshot, only if they match their sums.
 
 mod apply;
+mod evaluation;
 mod execute;
 mod footprint;
 mod immediate;
@@ -32,18 +36,20 @@ mod sums;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod write_set;
 
 use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
 use engine::{
-    ApplyBatch, DiskStateMachine, Footprint, GroupId, ImmediateRead, Index, MachineResult,
+    ApplyBatch, DiskStateMachine, Evaluator, Footprint, GroupId, ImmediateRead, Index, MachineResult,
     ReadFailure, ReadView, SnapshotChunks, Splits,
 };
 use serde::{Deserialize, Serialize};
 
 use self::apply::Applier;
+use self::evaluation::KeptDraft;
 use self::items::Items;
 use self::read::Reader;
 use self::receipts::Expiry;
@@ -56,7 +62,7 @@ use crate::outbox::ITEMS_PER_TIMER;
 use crate::registry::{Damage, Gauges, NewWrites, RangeInfo, Upkeep};
 use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
-use crate::wire::{self, Backlog, Claim, Class, MergePage, Mode, SPLIT_PREFIX, TrailingTime};
+use crate::wire::{self, Backlog, Claim, Class, Entry, MergePage, Mode, SPLIT_PREFIX, TrailingTime};
 
 /// A batch ends once its replies have this size. Its other requests are sent again.
 const BATCH_REPLY_BYTES: usize = 1 << 20;
@@ -144,6 +150,8 @@ pub struct Machine {
     changes: u64,
     /// A restore has read the first chunk.
     is_restoring: bool,
+    kept_draft: KeptDraft,
+    misplaced_entries: u64,
 }
 
 impl Machine {
@@ -185,6 +193,8 @@ impl Machine {
             generation,
             changes: 0,
             is_restoring: false,
+            kept_draft: KeptDraft::default(),
+            misplaced_entries: 0,
             store,
         };
         machine.gauges.set_copy(marks.is_copy);
@@ -205,6 +215,13 @@ impl Machine {
             is_merging: self.descriptor.in_transit.is_some(),
             is_retired: self.descriptor.is_retired,
         }
+    }
+
+    /// Returns how many write sets it has skipped since it was opened, because they were computed
+    /// for another place in the log. That takes a fault in the engine.
+    #[must_use]
+    pub fn misplaced_entries(&self) -> u64 {
+        self.misplaced_entries
     }
 
     fn publish(&mut self) {
@@ -271,10 +288,11 @@ impl DiskStateMachine for Machine {
     }
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        let snapshot = Arc::from(self.pin().map_err(ReadFailure::new)?);
+        let snapshot: Arc<dyn Snapshot> = Arc::from(self.pin().map_err(ReadFailure::new)?);
         let gauges = Arc::clone(&self.gauges);
-        let running = gauges.activity().begin(None);
-        let applied = Applier::new(self, &snapshot, &running).apply_all(batch);
+        let running = gauges.activity().begin();
+        let applied = Applier::new(self, &*snapshot, Some(&snapshot), &running).apply_all(batch);
+        self.kept_draft.release_if_applied(self.progress.applied);
         self.has_news |= self.gauges.history().publish(&mut self.recent);
         Ok(self.damage.check(applied).map_err(ReadFailure::new)?)
     }
@@ -293,6 +311,22 @@ impl DiskStateMachine for Machine {
 
     fn expire_read(&mut self, query: &[u8]) -> Option<Vec<u8>> {
         read::expire(self, query)
+    }
+
+    fn is_evaluated(write: &[u8]) -> bool {
+        Entry::is_evaluated(write)
+    }
+
+    fn evaluator(&mut self, may_block: bool) -> MachineResult<Option<Evaluator>> {
+        match may_block {
+            true => Ok(Some(self.evaluator_on(self.pin().map_err(ReadFailure::new)?))),
+            false => Ok(self.store.try_with_snapshot(self.generation, |it| self.evaluator_on(it))),
+        }
+    }
+
+    fn expire_evaluation(&mut self) -> bool {
+        let supervisor = self.store.registry().supervisor();
+        self.gauges.activity().expire_evaluation(supervisor, self.group.number())
     }
 
     fn sync(&mut self) -> MachineResult {

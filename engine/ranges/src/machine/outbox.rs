@@ -14,10 +14,9 @@ use super::apply::Applier;
 use super::receipts::{Receipt, ReceiptName};
 use crate::bounds::{KeyRange, copy, successor};
 use crate::keys::{Space, first_path, parse_path, path};
-use crate::limits::OUTPUT_BYTES_MAX;
 use crate::outbox::{Channel, Effects, Mark, Timer, message_bytes, message_path};
 use crate::plant::Plant;
-use crate::registry::Agenda;
+use crate::registry::{Agenda, AgendaHandle};
 use crate::service::EncodedService;
 use crate::view::View;
 use crate::wire::{
@@ -53,7 +52,7 @@ impl Applier<'_> {
     }
 
     fn delete_timer(&mut self, timer: &Timer) -> io::Result<()> {
-        self.machine.gauges.agenda().with(|agenda| agenda.remove_timer(timer));
+        self.agenda().with(|agenda| agenda.remove_timer(timer));
         let time = wire::encode(&timer.due_ms);
         self.machine.items.replace(Space::Timers, &timer.time_path(), Some(&time), None)?;
         self.set(Space::Timers, timer.command_path(), None)
@@ -94,7 +93,14 @@ impl Applier<'_> {
         };
         let due = first.pop_if(is_due);
         // The leader may have sent this request for the next timer.
-        first.last().into_iter().for_each(|(next, command)| self.note_timer(next, command));
+        match first.pop() {
+            // Writing it again has the leader note it when it applies the write set.
+            Some((next, command)) if self.machine.items.is_draft() => {
+                self.set(Space::Timers, next.command_path(), Some(command))?;
+            }
+            Some((next, command)) => self.note_timer(&next, &command),
+            None => {}
+        }
         if let Some((timer, command)) = due {
             if !Plant::TimerKept.is_enabled() || self.machine.progress.applied.is_multiple_of(2) {
                 self.delete_timer(&timer)?;
@@ -174,9 +180,10 @@ impl Applier<'_> {
         }
         let mut count = 0;
         for Message { sender, command } in messages {
-            if self.written_bytes >= OUTPUT_BYTES_MAX {
+            if count > 0 && !self.has_room() {
                 break;
             }
+            self.running.set_request(count as usize);
             self.run_or_record(target, Origin::Message(sender), command)?;
             count += 1;
         }
@@ -289,9 +296,40 @@ impl Applier<'_> {
         Ok(())
     }
 
+    /// Has the leader learn that a write set is about to change a timer or a channel.
+    pub(super) fn update_agenda(
+        &mut self,
+        space: Space,
+        path: &[u8],
+        value: Option<&[u8]>,
+    ) -> io::Result<()> {
+        if self.agenda().with(|_| ()).is_none() {
+            return Ok(());
+        }
+        match (space, value) {
+            (Space::Timers, Some(command)) => {
+                Timer::parse(path).iter().for_each(|timer| self.note_timer(timer, command));
+            }
+            (Space::Timers, None) => {
+                Timer::parse(path).map(|it| self.agenda().with(|agenda| agenda.remove_timer(&it)));
+            }
+            (_, Some(stored)) => {
+                let ((sender, target), new) = (parse_path(path), decode_stored::<Channel>(stored)?);
+                // A channel needs a hint once it is new, or its shipment has ended.
+                if new.mark.is_none()
+                    && Channel::find(self.view(), &sender, target)?.is_none_or(|it| it.mark.is_some())
+                {
+                    self.note_channel(&sender, target, &new);
+                }
+            }
+            (_, None) => {}
+        }
+        Ok(())
+    }
+
     fn note_timer(&mut self, timer: &Timer, command: &[u8]) {
         // The service must not run under the agenda's lock.
-        if self.machine.gauges.agenda().with(|agenda| agenda.covers(timer)).is_some_and(|it| it) {
+        if self.agenda().with(|agenda| agenda.covers(timer)).is_some_and(|it| it) {
             let frees_space = self.machine.store.service().frees_space(command);
             self.with_agenda(|agenda| agenda.add_timer(timer.clone(), frees_space));
         }
@@ -302,7 +340,15 @@ impl Applier<'_> {
     }
 
     fn with_agenda(&mut self, change: impl FnOnce(&mut Agenda)) {
-        self.machine.has_news |= self.machine.gauges.agenda().with(change).is_some();
+        self.machine.has_news |= self.agenda().with(change).is_some();
+    }
+
+    /// A draft has no agenda, because its changes may be dropped.
+    fn agenda(&self) -> AgendaHandle {
+        match self.machine.items.is_draft() {
+            true => AgendaHandle::default(),
+            false => self.machine.gauges.agenda(),
+        }
     }
 }
 

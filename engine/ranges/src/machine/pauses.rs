@@ -7,10 +7,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::apply::Applier;
 use super::locking::{LockChanges, changes_of_lock};
 use super::locks::LockName;
+use crate::bounds::Bounds;
 use crate::changes::Changes;
 use crate::keys::{Space, first_path};
 use crate::plant::Plant;
@@ -18,6 +20,15 @@ use crate::registry::PinnedRange;
 use crate::view::View;
 use crate::wire::request::{Deliver, Pause, Unlock, UnlockAll};
 use crate::wire::{self, Attempt, Holder, Request, Response, Version};
+
+/// Has each replica keep its state below `end` for a snapshot, from `unix_ms` on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PinOrder {
+    id: Attempt,
+    end: Option<Bytes>,
+    unix_ms: u64,
+    life_ms: u64,
+}
 
 impl Applier<'_> {
     pub(super) fn is_paused(&self) -> bool {
@@ -62,7 +73,7 @@ impl Applier<'_> {
         self.set(Space::Locks, path, None).map(|()| true)
     }
 
-    /// Ends the attempt's pause, and has this node keep the current state for `life_ms`.
+    /// Ends the attempt's pause, and has the replicas keep the current state for `life_ms`.
     ///
     /// The pin leaves out the keys from `end` on. A merge has brought them from a range that had
     /// already resumed, so they may have later commits.
@@ -72,34 +83,53 @@ impl Applier<'_> {
         end: Option<Bytes>,
         (unix_ms, life_ms): (u64, u64),
     ) -> io::Result<Response> {
-        let was_paused = self.end_pause(id)?;
-        let (machine, items) = (&*self.machine, &self.machine.items);
-        let Some(mut bounds) = machine.descriptor.bounds.clone().filter(|_| was_paused) else {
+        if !self.end_pause(id)? || self.machine.descriptor.bounds.is_none() {
             return Ok(Response::pause_ended());
-        };
-        if let Some(end) = end.filter(|end| bounds.can_split_at(end)) {
-            bounds.split_off(end, machine.group);
         }
-        let locks = items.locks().exclusive().iter();
-        let locks = locks.filter(|(key, holder)| holder.writes && bounds.contains(key));
-        let mut holders =
-            Vec::from_iter(locks.clone().map(|(_, it)| (it.attempt, it.commit_key.clone())));
+        let order = PinOrder { id, end, unix_ms, life_ms };
+        let bounds = self.pinned_bounds(&order);
+        let locks = self.write_locks(&bounds);
+        let mut holders = Vec::from_iter(locks.map(|(_, it)| (it.attempt, it.commit_key.clone())));
         holders.sort_unstable();
         holders.dedup();
+        match self.machine.items.is_draft() {
+            true => self.pin_order = Some(order),
+            false => self.keep_pin(&order),
+        }
+        Ok(Response::Pinned(holders))
+    }
+
+    /// Has this node keep the current state, unless that is a draft.
+    pub(super) fn keep_pin(&self, order: &PinOrder) {
+        let (machine, registry) = (&*self.machine, self.machine.store.registry());
+        let is_intact = registry.incidents().damage_of(machine.group).is_none();
+        let Some(snapshot) = self.pinned.filter(|_| is_intact) else { return };
+        let bounds = self.pinned_bounds(order);
         let pinned = PinnedRange {
-            snapshot: Arc::clone(self.pinned),
-            layout: Arc::clone(items.layout()),
-            staged: items.staged().clone(),
-            locked: locks.map(|(key, holder)| (key.clone(), holder.attempt)).collect(),
+            snapshot: Arc::clone(snapshot),
+            layout: Arc::clone(machine.items.layout()),
+            staged: machine.items.staged().clone(),
+            locked: self.write_locks(&bounds).map(|(key, it)| (key.clone(), it.attempt)).collect(),
             bounds,
             time_ms: machine.progress.time_ms,
             resolved: Default::default(),
         };
-        let registry = machine.store.registry();
-        if registry.incidents().damage_of(machine.group).is_none() {
-            registry.pins().add(id, machine.group.number(), pinned, (unix_ms, life_ms));
+        let PinOrder { id, unix_ms, life_ms, .. } = *order;
+        registry.pins().add(id, machine.group.number(), pinned, (unix_ms, life_ms));
+    }
+
+    fn pinned_bounds(&self, order: &PinOrder) -> Bounds {
+        let mut bounds = self.machine.descriptor.bounds.clone().unwrap_or_default();
+        if let Some(end) = order.end.clone().filter(|end| bounds.can_split_at(end)) {
+            bounds.split_off(end, self.machine.group);
         }
-        Ok(Response::Pinned(holders))
+        bounds
+    }
+
+    /// Returns the locks within `bounds` that hold changes.
+    fn write_locks(&self, bounds: &Bounds) -> impl Iterator<Item = (&Bytes, &Holder)> {
+        let locks = self.machine.items.locks().exclusive().iter();
+        locks.filter(|(key, holder)| holder.writes && bounds.contains(key))
     }
 }
 

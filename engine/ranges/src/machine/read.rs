@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::{GroupId, ReadView};
 
-use super::execute::{Executor, too_slow};
+use super::execute::Executor;
 use super::items::median;
 use super::locks::Locks;
 use super::read_batch::ReadBatch;
@@ -45,15 +45,14 @@ pub(super) struct Reader {
 
 /// Returns the reply for a batch whose current query has taken too long.
 pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
-    let call = machine.gauges.activity().expire(query, machine.store.registry().query_limit())?;
-    let (range, key) = (machine.group.number(), call.key.escape_ascii());
-    tracing::warn!(range, %key, "a query has taken too long, and has failed");
+    let supervisor = machine.store.registry().supervisor();
+    let call = machine.gauges.activity().expire_reads(query, supervisor, machine.group.number())?;
     Some(expired_reply(&call))
 }
 
 /// Fails the request of `call`. The other requests of its batch are sent again.
 fn expired_reply(call: &Call) -> Vec<u8> {
-    let error = StepError { position: call.position, fault: too_slow(&call.key) };
+    let error = StepError { position: call.position, fault: call.offence.fault(&call.key) };
     let earlier = std::iter::repeat_with(|| Response::Moved).take(call.request);
     let responses = earlier.chain([Response::Finished(Err(error))]).collect();
     wire::encode(&BatchReply::Served { responses, bounds: None })
@@ -127,12 +126,12 @@ impl Reader {
                 self.damage.require_none()?;
                 let is_recent =
                     |ms: &u64| matches!(batch, Query::TimedBatch(oldest) if *ms >= oldest);
-                let running = self.gauges.activity().begin(may_expire.then_some(query));
+                let running = self.begin(query, may_expire);
                 let time_ms = self.facts.time_ms.filter(is_recent);
                 self.serve_batch((class, body), time_ms, &running, reply)?;
             }
             Some(Query::Pinned(batch)) => {
-                let running = self.gauges.activity().begin(may_expire.then_some(query));
+                let running = self.begin(query, may_expire);
                 self.serve_pinned((class, body), batch, &running, reply);
             }
             Some(Query::Unpin(snapshot)) => self.store.registry().pins().release(snapshot.0),
@@ -213,6 +212,13 @@ impl Reader {
             Some(Query::Confirmed { .. } | Query::Diverged { .. }) | None => {}
         }
         Ok(())
+    }
+
+    fn begin(&self, query: &[u8], may_expire: bool) -> RunningGuard<'_> {
+        match may_expire {
+            true => self.gauges.activity().begin_reads(query, self.store.registry().supervisor()),
+            false => self.gauges.activity().begin(),
+        }
     }
 
     /// A replica that was rebuilt since a comparison has no digest of it.

@@ -55,7 +55,7 @@ pub(super) enum Receipt {
     Delivered(u64),
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Expiry {
     horizons: Horizons,
     /// That of the latest batch that could expire receipts.

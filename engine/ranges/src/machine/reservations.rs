@@ -15,7 +15,7 @@ const RESERVATION_MS: u64 = 1000;
 const RESERVATIONS_MAX: usize = 256;
 
 /// The waiter of each key, and when it asked last.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Reservations(BTreeMap<Bytes, (Attempt, u64)>);
 
 impl Reservations {

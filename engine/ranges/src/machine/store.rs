@@ -416,6 +416,7 @@ impl DiskStore for Store {
         let changes = vec![Record::Descriptor.delete(group), Record::Progress.delete(group)];
         self.write_layouts(Vec::new(), changes, &[(Record::Descriptor, group)])?;
         self.registry().incidents().note_destroyed(id);
+        self.registry().unregister(id);
         lock(&self.0.started).remove(&id);
         Ok(self.storage().sync()?)
     }

@@ -22,9 +22,6 @@ use crate::storage::{DiskStorage, Storage};
 const DATABASE_DIR: &str = "database";
 /// The engine keeps its own corrupt data there too.
 const QUARANTINE_DIR: &str = "quarantine";
-/// The engine offers to expire a batch of reads after 8 election timeouts. The batch's current
-/// query then fails if it has run for this many.
-const QUERY_TIMEOUTS: u32 = 6;
 /// The size of a log entry that the engine must accept.
 const ENTRY_BYTES: usize = 4 << 20;
 /// The smallest WAL segment that takes such an entry.
@@ -136,7 +133,7 @@ impl<S: Service> NodeBuilder<S> {
             LocalDatabase::new(store.clone(), default, config.auto_repair.then_some(quarantine));
         let timeout =
             engine_config.tick.saturating_mul(engine_config.election_timeout_ticks as u32);
-        store.registry().set_query_limit(timeout.saturating_mul(QUERY_TIMEOUTS));
+        store.registry().supervisor().start(timeout, &config.data);
         let builder = Engine::builder(engine_config).auto_repair(config.auto_repair);
         let builder = hooks.into_iter().fold(builder, |builder, adjust| adjust(builder));
         Ok((

@@ -3,7 +3,7 @@
 //! glibc keeps freed memory in the arena of the thread that allocated it. Changing threads fill the
 //! database's cache, so each arena could otherwise grow to the size of that cache.
 
-use std::fs;
+use flaredb_settings::memory::resident_bytes;
 
 const CHECK_INTERVAL_MS: u64 = 500;
 /// A trim takes milliseconds, so it waits until the process has grown by this much.
@@ -27,7 +27,7 @@ impl Trimmer {
             return;
         }
         self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
-        let Some(bytes) = resident_bytes() else { return };
+        let bytes = resident_bytes();
         self.lowest_bytes = self.lowest_bytes.min(bytes);
         if bytes > self.cache_bytes.max(self.lowest_bytes + GROWTH_BYTES) {
             #[cfg(target_env = "gnu")]
@@ -35,15 +35,9 @@ impl Trimmer {
             unsafe {
                 libc::malloc_trim(0);
             }
-            self.lowest_bytes = resident_bytes().unwrap_or(bytes);
+            self.lowest_bytes = resident_bytes();
         }
     }
-}
-
-fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let value = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(value.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 #[cfg(all(test, target_env = "gnu"))]
@@ -57,8 +51,8 @@ mod tests {
         }
         let blocks = Vec::from_iter((0..4096).map(|_| vec![1u8; 16 << 10]));
         let _live = Vec::from_iter(blocks.into_iter().rev().step_by(16));
-        let before = resident_bytes().unwrap();
+        let before = resident_bytes();
         Trimmer::new(0).poll(0);
-        assert!(resident_bytes().unwrap() < before - GROWTH_BYTES);
+        assert!(resident_bytes() < before - GROWTH_BYTES);
     }
 }

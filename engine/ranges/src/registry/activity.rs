@@ -1,7 +1,8 @@
 //! The running calls of a replica's service, and the snapshots that it holds.
 //!
-//! A thread cannot be interrupted. So a query that runs for too long *expires*: another thread
-//! answers it, and its next use of the database fails.
+//! A thread cannot be interrupted. So a call that commits an [offence](Offence) *expires* with its
+//! batch, whose next use of the database fails. Another thread answers a batch of reads, and a new
+//! evaluator repeats an evaluation.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,18 +10,19 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::aborts::{CallState, ThreadGuard};
+use super::supervisor::{Offence, Supervisor, has_taken_half};
 use crate::storage::{Pairs, Snapshot};
 use crate::sync::lock;
 
-/// A batch of reads ends after this long, so that only a single query can be too slow.
+/// A batch of reads or an evaluation ends after this long, so that only one call can be too slow.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     running: Mutex<Vec<Arc<Running>>>,
-    /// Some of them have expired.
-    has_expired: AtomicBool,
     /// The start of each export.
     pins: Mutex<Vec<Weak<Instant>>>,
 }
@@ -30,16 +32,24 @@ pub(crate) struct Pin {
     _started: Arc<Instant>,
 }
 
-/// A batch of reads or of log entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Log entries, or reads on the replica's own thread. These cannot expire.
+    Blocking,
+    /// The query that a read view runs, by its address.
+    Reads(usize),
+    Evaluation,
+}
+
+/// A batch of reads or of log entries, or an evaluation.
 #[derive(Debug)]
 struct Running {
-    /// The address of the query that a read view runs. Other batches cannot expire.
-    query_address: Option<usize>,
+    kind: Kind,
     started: CoarseTime,
     call: Mutex<Option<Call>>,
     /// Rises before and after each use of the database, so it is odd during one.
     storage_steps: AtomicU64,
-    is_expired: AtomicBool,
+    state: Arc<CallState>,
 }
 
 /// One command or query.
@@ -50,11 +60,15 @@ pub(crate) struct Call {
     /// Its index in the caller's request.
     pub(crate) position: usize,
     pub(crate) key: Vec<u8>,
-    /// Empty for a call that cannot expire.
-    input: Vec<u8>,
     pub(crate) started: CoarseTime,
+    /// The reason that it has expired, if it has.
+    pub(crate) offence: Offence,
     /// The value of `storage_steps` at the last attempt to expire it.
     seen_steps: Option<u64>,
+    /// The memory of the process at the first attempt.
+    seen_bytes: Option<u64>,
+    /// The last attempt has found it beyond its time.
+    was_late: bool,
 }
 
 /// A monotonic time in steps of a few milliseconds, which is cheap enough to read for each call.
@@ -72,15 +86,26 @@ impl CoarseTime {
 
     #[inline]
     pub(crate) fn elapsed(self) -> Duration {
-        Duration::from_nanos(Self::now().nanos - self.nanos)
+        Self::now().since(self)
+    }
+
+    #[inline]
+    fn since(self, earlier: Self) -> Duration {
+        Duration::from_nanos(self.nanos - earlier.nanos)
     }
 }
 
-/// Lists a batch until it is dropped.
+/// Lists a batch until it is dropped, on the thread that has begun it.
 pub(crate) struct RunningGuard<'a> {
     activity: &'a Activity,
     running: Arc<Running>,
+    /// `None` if the batch cannot expire.
+    supervisor: Option<&'a Supervisor>,
     request: AtomicU64,
+    /// When the first call of that request began, or zero.
+    request_nanos: AtomicU64,
+    has_refused_call: AtomicBool,
+    _thread: Option<ThreadGuard>,
 }
 
 impl Activity {
@@ -91,41 +116,60 @@ impl Activity {
         Pin { _started: started }
     }
 
-    /// `query` is given for a batch that may expire.
-    pub(crate) fn begin(&self, query: Option<&[u8]>) -> RunningGuard<'_> {
-        let running = Arc::new(Running {
-            query_address: query.map(|query| query.as_ptr().addr()),
-            started: CoarseTime::now(),
-            call: Mutex::default(),
-            storage_steps: AtomicU64::default(),
-            is_expired: AtomicBool::default(),
-        });
+    /// Begins a batch that cannot expire.
+    pub(crate) fn begin(&self) -> RunningGuard<'_> {
+        self.add(Kind::Blocking, None)
+    }
+
+    pub(crate) fn begin_reads<'a>(
+        &'a self,
+        query: &[u8],
+        supervisor: &'a Supervisor,
+    ) -> RunningGuard<'a> {
+        self.add(Kind::Reads(query.as_ptr().addr()), Some(supervisor))
+    }
+
+    pub(crate) fn begin_evaluation<'a>(&'a self, supervisor: &'a Supervisor) -> RunningGuard<'a> {
+        self.add(Kind::Evaluation, Some(supervisor))
+    }
+
+    fn add<'a>(&'a self, kind: Kind, supervisor: Option<&'a Supervisor>) -> RunningGuard<'a> {
+        let (call, storage_steps, state, request, request_nanos, has_refused_call) = Default::default();
+        let running = Arc::new(Running { kind, started: CoarseTime::now(), call, storage_steps, state });
         lock(&self.running).push(Arc::clone(&running));
-        RunningGuard { activity: self, running, request: AtomicU64::default() }
+        let supervisor = supervisor.filter(|supervisor| supervisor.is_started());
+        let _thread = supervisor.and_then(|supervisor| supervisor.guard_thread(&running.state));
+        RunningGuard { activity: self, running, supervisor, request, request_nanos, has_refused_call, _thread }
     }
 
-    /// Expires the batch that runs `query` if its current call has taken `limit`, and returns that
-    /// call. One that may be waiting for the database is examined again by the next attempt.
-    pub(crate) fn expire(&self, query: &[u8], limit: Duration) -> Option<Call> {
-        let all = lock(&self.running);
-        let running = all.iter().find(|it| it.query_address == Some(query.as_ptr().addr()))?;
-        let mut call = lock(&running.call);
-        let call = call.as_mut().filter(|call| call.started.elapsed() >= limit)?;
-        let steps = running.storage_steps.load(Relaxed);
-        let has_moved = call.seen_steps.replace(steps).is_some_and(|seen| seen != steps);
-        if steps % 2 == 1 && !has_moved || running.is_expired.swap(true, Relaxed) {
-            return None;
-        }
-        self.has_expired.store(true, Relaxed);
-        Some(call.clone())
+    /// Expires the batch that runs `query` if its current call has an offence, and returns that.
+    pub(crate) fn expire_reads(
+        &self,
+        query: &[u8],
+        supervisor: &Supervisor,
+        range: u64,
+    ) -> Option<Call> {
+        self.expire(Kind::Reads(query.as_ptr().addr()), supervisor, range)
     }
 
-    /// Returns the call that has run longest, and whether it is that of a read view.
-    pub(crate) fn longest_call(&self) -> Option<(Call, bool)> {
+    /// Likewise expires the evaluation, and returns whether it has.
+    pub(crate) fn expire_evaluation(&self, supervisor: &Supervisor, range: u64) -> bool {
+        self.expire(Kind::Evaluation, supervisor, range).is_some()
+    }
+
+    fn expire(&self, kind: Kind, supervisor: &Supervisor, range: u64) -> Option<Call> {
+        let is_current = |running: &&Arc<Running>| running.kind == kind && !running.is_expired();
+        let running = lock(&self.running).iter().rfind(is_current).cloned()?;
+        let call = running.expire(supervisor.call_limit())?;
+        supervisor.convict(&running.state, call.offence, kind == Kind::Evaluation);
+        tracing::error!(range, "{}", call.offence.describe(&call.key));
+        Some(call)
+    }
+
+    /// Returns the call that has run longest.
+    pub(crate) fn longest_call(&self) -> Option<Call> {
         let all = lock(&self.running);
-        let calls =
-            all.iter().filter_map(|it| Some((lock(&it.call).clone()?, it.query_address.is_some())));
-        calls.min_by_key(|(call, _)| call.started)
+        all.iter().filter_map(|it| lock(&it.call).clone()).min_by_key(|call| call.started)
     }
 
     /// Returns the age of the oldest snapshot that a batch or an export holds.
@@ -137,42 +181,83 @@ impl Activity {
 }
 
 impl RunningGuard<'_> {
+    /// Begins the request or the message with this index in its batch.
+    #[inline]
     pub(crate) fn set_request(&self, index: usize) {
         self.request.store(index as u64, Relaxed);
+        self.request_nanos.store(0, Relaxed);
     }
 
-    /// Returns whether a batch of reads must leave its other requests for the next one.
+    /// Returns whether it must leave its other reads or writes for the next batch or evaluation.
+    /// The failure of a refused call is logged at once, because the process may be about to end.
     pub(crate) fn is_spent(&self) -> bool {
-        self.running.query_address.is_some() && self.running.started.elapsed() > BATCH_TIME_MAX
+        self.has_taken(|_| BATCH_TIME_MAX)
     }
 
-    /// Records the next call of the service. Returns false for a read that must not run, because
-    /// an equal one has expired and still blocks a thread.
-    #[must_use]
-    pub(crate) fn begin_call(&self, position: usize, key: &[u8], input: &[u8]) -> bool {
-        if self.running.query_address.is_some() && self.activity.has_expired.load(Relaxed) {
-            let is_equal = |call: &Call| call.key == key && call.input == input;
-            let all = lock(&self.activity.running);
-            let mut expired = all.iter().filter(|it| it.is_expired.load(Relaxed));
-            if expired.any(|it| lock(&it.call).as_ref().is_some_and(is_equal)) {
-                return false;
+    /// Like [`RunningGuard::is_spent`], within a batch of writes. Its other requests must travel
+    /// again, so it gets more time.
+    #[inline]
+    pub(crate) fn must_end_batch(&self) -> bool {
+        self.has_taken(Supervisor::election_timeout)
+    }
+
+    #[inline]
+    fn has_taken(&self, limit: impl FnOnce(&Supervisor) -> Duration) -> bool {
+        self.supervisor.is_some_and(|supervisor| {
+            self.has_refused_call.load(Relaxed)
+                || self.running.is_expired()
+                || self.running.started.elapsed() > limit(supervisor)
+        })
+    }
+
+    /// Records the next call of the service.
+    ///
+    /// # Errors
+    /// If it must not run, because an equal call has expired or its request has used up its time.
+    pub(crate) fn begin_call(
+        &self,
+        position: usize,
+        key: &[u8],
+        input: &[u8],
+    ) -> Result<(), Offence> {
+        let now = CoarseTime::now();
+        if let Some(supervisor) = self.supervisor {
+            let digest = xxh3_64_with_seed(input, xxh3_64(key));
+            let is_over = self.running.is_expired() || self.is_request_late(now, supervisor);
+            let offence = is_over.then_some(Offence::Time);
+            if let Some(offence) = offence.or_else(|| supervisor.offence_of(digest, key)) {
+                self.has_refused_call.store(true, Relaxed);
+                return Err(offence);
             }
+            self.running.state.digest.store(digest, Relaxed);
         }
         let mut call = lock(&self.running.call);
         let call = call.get_or_insert_default();
         (call.request, call.position) = (self.request.load(Relaxed) as usize, position);
-        (call.started, call.seen_steps) = (CoarseTime::now(), None);
+        (call.started, call.seen_steps, call.seen_bytes, call.was_late) = (now, None, None, false);
         key.clone_into(&mut call.key);
-        if self.running.query_address.is_some() {
-            input.clone_into(&mut call.input);
+        Ok(())
+    }
+
+    /// The calls of one write have the same limit together as one has alone.
+    #[inline]
+    fn is_request_late(&self, now: CoarseTime, supervisor: &Supervisor) -> bool {
+        match self.request_nanos.load(Relaxed) {
+            0 => {
+                self.request_nanos.store(now.nanos, Relaxed);
+                false
+            }
+            nanos => {
+                let time = now.since(CoarseTime { nanos });
+                self.running.kind == Kind::Evaluation && time > supervisor.call_limit()
+            }
         }
-        true
     }
 
     /// Returns the current call if the batch has expired.
     #[cold]
     pub(crate) fn expired_call(&self) -> Option<Call> {
-        lock(&self.running.call).clone().filter(|_| self.running.is_expired.load(Relaxed))
+        lock(&self.running.call).clone().filter(|_| self.running.is_expired())
     }
 
     /// Returns `snapshot` in a form that fails once the batch has expired.
@@ -183,17 +268,43 @@ impl RunningGuard<'_> {
 
 impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
-        let mut all = lock(&self.activity.running);
-        all.retain(|other| !Arc::ptr_eq(other, &self.running));
-        self.activity.has_expired.store(all.iter().any(|it| it.is_expired.load(Relaxed)), Relaxed);
+        lock(&self.activity.running).retain(|other| !Arc::ptr_eq(other, &self.running));
     }
 }
 
 impl Running {
+    fn is_expired(&self) -> bool {
+        self.state.is_expired.load(Relaxed)
+    }
+
+    /// Expires the batch if its current call has an offence, and returns that call. One that may be
+    /// waiting for the database is examined again by the next attempt.
+    fn expire(&self, limit: Duration) -> Option<Call> {
+        let mut call = lock(&self.call);
+        let call = call.as_mut().filter(|_| !self.is_expired())?;
+        let steps = self.storage_steps.load(Relaxed);
+        let has_moved = call.seen_steps.replace(steps).is_some_and(|seen| seen != steps);
+        let is_late = call.started.elapsed() >= limit && (steps.is_multiple_of(2) || has_moved);
+        // After a pause of the whole process, an innocent command ends before the next attempt.
+        let is_confirmed =
+            std::mem::replace(&mut call.was_late, is_late) || self.kind != Kind::Evaluation;
+        call.offence = if self.state.is_aborting.load(Relaxed) {
+            Offence::Abort
+        } else if has_taken_half(&mut call.seen_bytes) {
+            Offence::Memory
+        } else if is_late && is_confirmed {
+            Offence::Time
+        } else {
+            return None;
+        };
+        self.state.is_expired.store(true, Relaxed);
+        Some(call.clone())
+    }
+
     /// Only the batch's own thread writes the counter.
     fn use_storage<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        if self.is_expired.load(Relaxed) {
-            return Err(io::Error::other("the query has expired"));
+        if self.is_expired() {
+            return Err(io::Error::other("the call has expired"));
         }
         let steps = self.storage_steps.load(Relaxed);
         self.storage_steps.store(steps + 1, Relaxed);

@@ -1,8 +1,9 @@
 //! What a node knows about its replicas, for the autopilot, the repair and the metrics: their sizes
 //! and load, their `activity`, their `incidents` of damage, the resulting `warnings`, their `pins`
 //! for snapshots, their `history` of writes, and the `agenda` of each leader. It also has the
-//! report on the node's scheduled `backups`.
+//! report on the node's scheduled `backups`, and the `supervisor` of the service's calls.
 
+mod aborts;
 mod activity;
 mod agenda;
 mod backups;
@@ -10,12 +11,12 @@ mod history;
 mod incidents;
 mod mail;
 mod pins;
+mod supervisor;
 mod warnings;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use engine::GroupId;
@@ -30,6 +31,7 @@ pub(crate) use self::history::{History, NewWrites, key_hash};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
 use self::mail::Mail;
 pub(crate) use self::pins::{PIN_LEASE_MS, PinLimit, PinnedRange, Pins};
+use self::supervisor::Supervisor;
 pub(crate) use self::warnings::{ClientPort, ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME, copy};
@@ -55,7 +57,7 @@ pub struct RangeInfo {
     pub bounds: Option<Bounds>,
     /// The size of its rows, locks, receipts, timers and messages.
     pub bytes: u64,
-    /// The requests that it has served or applied since it was opened.
+    /// The requests that it has run since it was opened. Only a leader runs writes.
     pub operations: u64,
     /// The number of locked keys.
     pub locks: u64,
@@ -247,7 +249,7 @@ pub struct Registry {
     cluster_warnings: ClusterWarnings,
     client_port: OnceLock<ClientPort>,
     backups: LocalBackups,
-    query_limit: OnceLock<Duration>,
+    supervisor: Supervisor,
     /// Set by [`TestCluster`](crate::TestCluster).
     clock_ahead_ms: AtomicU64,
     /// Likewise, but it is added only to the log's time.
@@ -262,6 +264,11 @@ impl Registry {
             lock(&self.replicas).insert(group, Arc::downgrade(&gauges));
         }
         gauges
+    }
+
+    /// Forgets a destroyed replica, whose gauges a thread that was given up may keep.
+    pub(crate) fn unregister(&self, group: GroupId) {
+        lock(&self.replicas).remove(&group);
     }
 
     pub(crate) fn note_bounds(&self, group: GroupId, bounds: Option<&Bounds>) {
@@ -335,13 +342,8 @@ impl Registry {
         &self.backups
     }
 
-    /// Returns the time after which a call of the service counts as too slow.
-    pub(crate) fn query_limit(&self) -> Duration {
-        self.query_limit.get().copied().unwrap_or(Duration::MAX)
-    }
-
-    pub(crate) fn set_query_limit(&self, limit: Duration) {
-        self.query_limit.get_or_init(|| limit);
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     pub(crate) fn home(&self) -> &Home {

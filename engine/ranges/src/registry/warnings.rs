@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use engine::{ClientTls, NodeView, expiry_warning};
 
-use super::{Gauges, Registry};
+use super::supervisor::printable;
+use super::{Call, Gauges, Registry};
 use crate::sync::lock;
 
 /// The leader forgets a node's warnings after this time.
@@ -21,8 +22,6 @@ const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(600);
 const OVERDUE_MS_MAX: u64 = 10_000;
 /// The log's time gets a warning if it is further ahead of the clocks.
 const TIME_AHEAD_MS_MAX: u64 = 10_000;
-/// A key is cut to this many bytes.
-const KEY_BYTES_MAX: usize = 200;
 
 /// The warnings that a node has received as the leader of the home group.
 #[derive(Debug, Default)]
@@ -86,14 +85,12 @@ pub(crate) fn local_warnings(registry: &Registry, view: &NodeView) -> Vec<String
         let (range, activity) = (group.number(), gauges.activity());
         oldest = oldest.max(activity.oldest_snapshot().map(|age| (age, range)));
         warnings.extend(outbox_warnings(range, &gauges).into_iter().flatten());
-        let is_slow =
-            |(call, _): &(super::Call, bool)| call.started.elapsed() >= registry.query_limit();
-        if let Some((call, is_read)) = activity.longest_call().filter(is_slow) {
-            let kind = if is_read { "query" } else { "logged command or query" };
-            let key = call.key[..call.key.len().min(KEY_BYTES_MAX)].escape_ascii();
+        let is_slow = |call: &Call| call.started.elapsed() >= registry.supervisor().call_limit();
+        if let Some(call) = activity.longest_call().filter(is_slow) {
             warnings.push(format!(
-                "range {range}: a {kind} for key \"{key}\" has run on node {node} for {} s; if it \
-                 never ends, correct the service and restart the node",
+                "range {range}: a command or query for key \"{}\" has run on node {node} for {} s; \
+                 if it never ends, correct the service and restart the node",
+                printable(&call.key),
                 call.started.elapsed().as_secs()
             ));
             has_slow_call = true;

@@ -9,6 +9,7 @@ use super::link::Link;
 use super::survey::{Answers, Survey};
 use crate::error::Failure;
 use crate::plant::Plant;
+use crate::registry::RangeInfo;
 use crate::wire::{self, Condition, Digest, Entry, Query};
 
 /// The pauses between the questions about an entry. Followers get it after their leader.
@@ -79,7 +80,7 @@ pub(super) async fn confirm_stop(link: &Link, group: GroupId) -> Result<(), Fail
     let may_stop = match answers.has_voters() {
         true => can_spare_replica(link, group, &answers).await?,
         // The local replica does not know its group, so any leader is another.
-        false => link.request(group, Op::Read(Query::Describe.encode())).await?.is_ok(),
+        false => link.request(group, Op::Read(RangeInfo::query())).await?.is_ok(),
     };
     match may_stop || Plant::StopNotConfirmed.is_enabled() {
         true => Ok(()),
@@ -135,8 +136,8 @@ fn describe<'a>(sides: impl Iterator<Item = &'a Vec<(NodeId, Digest)>>, index: u
     sides.sort();
     let sides = Vec::from_iter(sides.iter().map(|nodes| format!("{nodes:?}")));
     format!(
-        "at log index {index}, nodes {} have different states; check that all run the same \
-         deterministic service",
+        "at log index {index}, nodes {} have different states; check their memory and their \
+         databases",
         sides.join(" and ")
     )
 }

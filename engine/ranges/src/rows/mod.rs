@@ -61,7 +61,7 @@ pub(crate) struct Written {
 /// Why a call of the service has no result.
 #[derive(Debug)]
 pub(crate) enum Interruption {
-    /// Every replica has it in the same way.
+    /// It comes from the service or the request.
     Fault(Fault),
     /// It is local to this node.
     Storage(io::Error),
@@ -258,7 +258,7 @@ impl<'a> Rows<'a> {
         result.unwrap_or_else(|cause| abort(&self.fault, fault(cause)))
     }
 
-    /// A panic of the database must not pass for one of the service, which every replica has.
+    /// A panic of the database must not pass for one of the service, which fails the request.
     fn read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> T {
         let panicked = |message| Err(io::Error::other(format!("the database panicked: {message}")));
         let result = catch_panic(read).unwrap_or_else(panicked);

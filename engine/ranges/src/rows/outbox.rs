@@ -26,7 +26,7 @@ pub(crate) struct RangeFacts {
 }
 
 impl Rows<'_> {
-    /// Returns the log's time, in whole milliseconds. It is the same on all replicas, never falls
+    /// Returns the log's time, in whole milliseconds. Unlike a node's own clock, it never falls
     /// for a key, and stays within about a second of a majority of the nodes' clocks.
     ///
     /// A query that calls it first logs an entry, unless the range has had one within 100 ms.

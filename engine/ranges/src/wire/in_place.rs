@@ -315,7 +315,7 @@ pub(crate) fn take_item<'a>(bytes: &mut &'a [u8]) -> Option<(Space, &'a [u8], &'
 }
 
 #[inline]
-fn append_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn append_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     Placeholder::new(out).fill(out, bytes.len());
     out.extend_from_slice(bytes);
 }
@@ -352,7 +352,7 @@ fn take_length(bytes: &mut &[u8]) -> Option<usize> {
 }
 
 #[inline(always)]
-fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, taken) = (take_length(bytes)?, *bytes);
     *bytes = &taken[length..];
     Some(&taken[..length])

@@ -21,8 +21,8 @@ pub(crate) use self::encoding::{
     TrailingTime, append, decode, decode_stored, encode, take, take_stored, try_append,
 };
 pub(crate) use self::in_place::{
-    ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_item,
-    decode_batch_reply, take_item,
+    ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_bytes,
+    append_item, decode_batch_reply, take_bytes, take_item,
 };
 pub(crate) use self::outbox::{
     Backlog, ChangedKeys, ChannelInfo, Failed, Message, Notice, Origin, OutboxPage, Shipment,
@@ -50,6 +50,8 @@ pub(crate) const BATCH_FORMAT: u8 = UPKEEP_FORMAT;
 /// Only [`Entry::ResetTime`] has this format. A replica that lacks it stops at that entry, instead
 /// of ignoring it.
 const TIME_RESET_FORMAT: u8 = 4;
+/// The format of the entries that a leader has computed.
+pub(crate) const WRITE_SET_FORMAT: u8 = 5;
 /// The first byte of the entries of [`engine::Splits`].
 pub(crate) const SPLIT_PREFIX: &[u8] = &[0];
 /// The length of a full reply to [`Query::Holders`].
@@ -83,7 +85,7 @@ impl Class {
     /// Returns the class of an entry or a query, and its body.
     pub(crate) fn of(framed: &[u8]) -> Option<(Self, &[u8])> {
         let (class, body) = postcard::take_from_bytes::<Self>(framed).ok()?;
-        (FORMAT..=TIME_RESET_FORMAT).contains(&class.format).then_some((class, body))
+        (FORMAT..=WRITE_SET_FORMAT).contains(&class.format).then_some((class, body))
     }
 
     /// Returns the limit for the rows and replies that an entry of this class creates.
@@ -95,7 +97,8 @@ impl Class {
 /// A log entry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Entry {
-    /// Followed by the requests of the batch.
+    /// Followed by the requests of the batch. The leader logs an [`Entry::WriteSet`] in its place,
+    /// unless a node runs release 0.1.4.
     Batch(BatchHeader),
     /// To the source of a merge. Replies with the page that is in transit, if any.
     Release(Release),
@@ -126,9 +129,29 @@ pub(crate) enum Entry {
         /// The new time.
         time_ms: u64,
     },
+    /// Followed by the changes that a batch has made on the leader, or by their end. Needs format
+    /// 5.
+    WriteSet {
+        /// The term and the index for which it was computed. Elsewhere it has no effect.
+        id: (u64, u64),
+        /// If parts precede it: the hash of the whole write set.
+        hash: Option<u64>,
+    },
+    /// Followed by the part of a write set that has this number, from zero. Needs format 5.
+    Part(u32),
 }
 
 impl Entry {
+    /// The first bytes of [`Entry::Batch`], [`Entry::Compare`] and [`Entry::TimedBatch`].
+    const EVALUATED: [u8; 3] = [0, 6, 9];
+
+    /// Returns whether a command goes through the leader's evaluator. A comparison stays as it is,
+    /// and only so that the batches after it need not wait for its commit.
+    pub(crate) fn is_evaluated(command: &[u8]) -> bool {
+        let variant = Class::of(command).and_then(|(_, body)| body.first());
+        variant.is_some_and(|variant| Self::EVALUATED.contains(variant))
+    }
+
     /// Returns the command for the log.
     pub(crate) fn encode(&self) -> Bytes {
         let format = match self {
@@ -335,7 +358,7 @@ pub(crate) struct MergePage {
 
 /// For each kind of receipt, a time above those of all that have expired. They are separate so that
 /// the batches of a node with a wrong clock neither abort transactions nor expire callers' IDs.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Horizons {
     pub(crate) batches_ms: u64,
     pub(crate) attempts_ms: u64,

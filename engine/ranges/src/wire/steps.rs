@@ -117,7 +117,7 @@ pub(crate) struct StepError {
     pub(crate) fault: Fault,
 }
 
-/// A failure that every replica has in the same way.
+/// A failure of a step. Unlike one of the database, it would occur on any replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Fault {
     Rejected(Bytes),

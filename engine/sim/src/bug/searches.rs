@@ -59,6 +59,7 @@ const STRANGERS: Search = Search::new(50, |it| it.strangers = true);
 const BANDWIDTH: Search = Search::new(10, |it| it.bandwidth = true);
 const SPLITS: Search = Search::new(2000, |it| it.splits = true);
 const RANGES: Search = Search::new(200, |it| it.ranges = true);
+const LEASED_RANGES: Search = Search::new(200, |it| (it.ranges, it.options.leases) = (true, true));
 const DAMAGE: Search = Search::new(200, |it| (it.ranges, it.damage) = (true, true));
 const CLOSURES: Search = Search::new(200, |it| (it.ranges, it.closures) = (true, true));
 const REMOTE: Search =
@@ -143,7 +144,6 @@ pub(super) fn simulator(plant: crate::Plant) -> Search {
         P::NoFlowControl => BANDWIDTH.violates("Bulk Keeps Leaders"),
         P::SplitIgnoresTransaction | P::RestoreReusesNamespace => SPLITS.violates("One Owner"),
         P::DestroyIgnoresBounds => SPLITS.violates("Writes Kept"),
-        P::ServiceKeepsState => RANGES.violates("Deterministic Service"),
         P::VoteReleasedEarly => LEASED_TRANSACTIONS,
     }
 }
@@ -164,6 +164,8 @@ pub(super) fn identity(plant: net::identity::IdentityPlant) -> Search {
 pub(super) fn engine(plant: engine::plant::Plant) -> Search {
     use engine::plant::Plant as P;
     match plant {
+        P::EvaluationOvertakesEntries => RANGES,
+        P::OutdatedResultLogged | P::ResultsOutliveRefusal => RANGES.violates("Results In Place"),
         P::ParticipantTimesOut => TRANSACTIONS.violates("Complete Keyspace"),
         P::AbortAfterCommit => TRANSACTIONS.violates("Strict Serializability"),
         P::WaitsWithLaterLocks => TRANSACTIONS.violates("Client Errors"),
@@ -235,6 +237,9 @@ pub(super) fn autopilot(plant: autopilot::plant::AutopilotPlant) -> Search {
 pub(super) fn ranges(plant: ranges::plant::Plant) -> Search {
     use ranges::plant::Plant as P;
     match plant {
+        P::InFlightIgnored | P::PartsNotInSnapshot => RANGES,
+        P::WriteSetHasNoFootprint => LEASED_RANGES.violates("Workload"),
+        P::WriteSetNotAnnounced => OUTBOXES.violates("Workload"),
         P::BatchReceiptIgnored
         | P::RedirectEndsDoubt
         | P::HorizonIgnored

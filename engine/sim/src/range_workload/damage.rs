@@ -19,7 +19,8 @@ const KEYS: u64 = 90;
 const KEPT_KEYS: u64 = 45;
 const WRITERS: u64 = 3;
 
-/// Each key has the highest version that it was sent, so late and repeated writes do no harm.
+/// Each key has a row for each version that it was sent, and the highest counts. So late and
+/// repeated writes do no harm, and a leader with wrong rows computes no wrong ones.
 struct Versions;
 
 impl Service for Versions {
@@ -29,15 +30,13 @@ impl Service for Versions {
     type Error = ();
 
     fn apply(&self, key: &[u8], version: u64, rows: &mut Rows<'_>) -> Result<Self::Reply, ()> {
-        let new = value(key, version);
-        if rows.get("").is_none_or(|old| old < new) {
-            rows.put("", if take_divergence() { WRONG_VALUE.to_vec() } else { new });
-        }
+        let value = if take_divergence() { WRONG_VALUE.to_vec() } else { value(key, version) };
+        rows.put(version.to_be_bytes(), value);
         Ok(None)
     }
 
     fn read(&self, _: &[u8], (): (), rows: &Rows<'_>) -> Result<Self::Reply, ()> {
-        Ok(rows.get(""))
+        Ok(rows.scan(..).next_back().map(|(_, value)| value))
     }
 }
 
@@ -72,6 +71,7 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
         .faults_for(Duration::from_secs(15))
         .retention(Duration::from_secs(20))
         .options(options)
+        .upgrading(if damage == Damage::Divergence { usize::MAX } else { 0 })
         .with_victim(Victim { node: (seed % 3) as usize, damage })
         .placement(|placement| placement.merge_bytes = 1000);
     simulation.run(seed, |world| operate(world, damage))

@@ -1,10 +1,10 @@
 //! A service in which each key holds a list.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
 use linearizability::list_append::Element;
 use ranges::{Rows, Service};
 use serde::{Deserialize, Serialize};
+
+use super::noise::Noise;
 
 /// The only element of a cold key.
 pub(super) const LOADED: Element = 0;
@@ -25,16 +25,8 @@ pub(super) enum Command {
     Delete,
 }
 
-pub(super) struct Lists {
-    /// For a planted bug: the commands that this process has applied.
-    applied: Option<AtomicU64>,
-}
-
-impl Lists {
-    pub(super) fn new(has_state: bool) -> Self {
-        Self { applied: has_state.then(AtomicU64::default) }
-    }
-}
+#[derive(Default)]
+pub(super) struct Lists(Noise);
 
 impl Service for Lists {
     type Command = Command;
@@ -47,9 +39,7 @@ impl Service for Lists {
         match command {
             Command::Append(element) | Command::AppendIfEven(element) => {
                 rows.store(LIST, &[&old[..], &[element]].concat());
-                if let Some(applied) = &self.applied {
-                    rows.store("serial", &applied.fetch_add(1, Relaxed));
-                }
+                self.0.store(rows);
             }
             Command::Load => {
                 rows.store(LIST, &vec![LOADED]);

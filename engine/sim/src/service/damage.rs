@@ -16,6 +16,7 @@ pub(crate) const WRONG_VALUE: &[u8] = b"diverged";
 pub(super) const INTERVAL_MS: u64 = 3000;
 /// The database keys of all items lie between these, and begin with a space and a namespace.
 const ITEMS: (&[u8], &[u8]) = (&[1], &[5]);
+const RECEIPTS: u8 = 3;
 pub(super) const PREFIX_BYTES: usize = 9;
 
 thread_local! {
@@ -28,7 +29,8 @@ thread_local! {
 pub(crate) enum Damage {
     /// Stored items are lost, changed, moved or reverted.
     WrongItems,
-    /// The service sometimes applies a command in another way than on the other nodes.
+    /// Every replica runs the commands, as during an upgrade. The service sometimes applies one in
+    /// another way than on the other nodes.
     Divergence,
     /// Reads fail on all nodes except the one that is named. No node returns a wrong item.
     BadBlocks,
@@ -91,6 +93,10 @@ impl Cluster {
         let Some((key, value)) = candidates.get(self.rng.index(candidates.len())).cloned() else {
             return;
         };
+        // A leader believes a wrong receipt, and acknowledges a batch that it has not run.
+        if kind == 2 && key[0] == RECEIPTS {
+            return;
+        }
         let mut flip = |bytes: &[u8], from: usize| {
             let mut bytes = bytes.to_vec();
             let index = from + self.rng.index(bytes.len() - from);

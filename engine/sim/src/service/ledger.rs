@@ -83,10 +83,8 @@ impl Ledger {
         } else if digest != expected {
             let (node, first) = (node + 1, first + 1);
             self.require(Err(format!(
-                "Deterministic Service: after entry {index} of group {group}, node {node} has \
-                 other rows or replies than node {first} had. The service is not deterministic: \
-                 `apply` and `read` must use only their arguments, and no clock, random number, \
-                 hash map order or state of their own"
+                "Equal Replicas: after entry {index} of group {group}, node {node} has other \
+                 items than node {first} had"
             )));
         }
     }
@@ -103,6 +101,10 @@ impl Ledger {
 
     pub(super) fn observe(&mut self, group: GroupId, machine: &Machine) {
         let (index, info) = (machine.applied_index(), machine.info());
+        if machine.misplaced_entries() > 0 {
+            let what = format!("Results In Place: group {group} has skipped a write set up to {index}");
+            self.add(Change::Violation(what));
+        }
         if self.latest.get(&group).is_some_and(|(latest, _)| *latest >= index) {
             return;
         }

@@ -35,6 +35,9 @@ pub(super) struct Settings {
     pub(super) skipped_ms: u64,
     /// During the faults, some requests of a round arrive long after the others.
     pub(super) delays_requests: bool,
+    /// These two are for the [`ServicePlan`](super::ServicePlan).
+    pub(super) upgrading_nodes: usize,
+    pub(super) write_set_bytes: Option<usize>,
 }
 
 impl Settings {
@@ -83,6 +86,8 @@ impl<S: Service> Simulation<S> {
             victim: None,
             skipped_ms: 0,
             delays_requests: false,
+            upgrading_nodes: 0,
+            write_set_bytes: None,
         };
         Self { settings, service: PhantomData }
     }
@@ -96,6 +101,20 @@ impl<S: Service> Simulation<S> {
     #[cfg(feature = "scenarios")]
     pub(crate) fn delaying_requests(mut self) -> Self {
         self.settings.delays_requests = true;
+        self
+    }
+
+    /// Has the leaders on this many nodes log commands. The service must be deterministic.
+    #[cfg(feature = "scenarios")]
+    pub(crate) fn upgrading(mut self, nodes: usize) -> Self {
+        self.settings.upgrading_nodes = nodes;
+        self
+    }
+
+    /// Has write sets come in parts of this size, if there is one.
+    #[cfg(feature = "scenarios")]
+    pub(crate) fn dividing_write_sets(mut self, bytes: Option<usize>) -> Self {
+        self.settings.write_set_bytes = bytes;
         self
     }
 

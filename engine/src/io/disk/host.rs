@@ -1,4 +1,4 @@
-//! Connects the runner of a replica to the reader threads and the database of its node.
+//! Connects the runner of a replica to the threads and the database of its node.
 
 use std::sync::Arc;
 
@@ -6,9 +6,11 @@ use bytes::Bytes;
 use raft_core::GroupId;
 
 use super::database::Database;
+use super::evaluators::{EvaluatorPool, RunningEvaluations};
 use super::readers::{ReadQueue, ReaderPool};
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, ReadView};
-use crate::shard::disk::RunnerHost;
+use crate::api::evaluator::Evaluator;
+use crate::shard::disk::{EvaluationRound, RunnerHost};
 
 pub(super) struct ReplicaHost<S: DiskStore> {
     group: GroupId,
@@ -17,6 +19,8 @@ pub(super) struct ReplicaHost<S: DiskStore> {
     readers: Arc<ReaderPool>,
     /// `None` until the first read on a view.
     reads: Option<Arc<ReadQueue>>,
+    evaluators: Arc<EvaluatorPool>,
+    evaluations: RunningEvaluations,
 }
 
 impl<S: DiskStore> ReplicaHost<S> {
@@ -24,8 +28,10 @@ impl<S: DiskStore> ReplicaHost<S> {
         group: GroupId,
         database: Arc<Database<S>>,
         readers: Arc<ReaderPool>,
+        evaluators: Arc<EvaluatorPool>,
     ) -> Self {
-        Self { group, database, has_acquired: false, readers, reads: None }
+        let evaluations = RunningEvaluations::default();
+        Self { group, database, has_acquired: false, readers, reads: None, evaluators, evaluations }
     }
 
     #[cold]
@@ -54,6 +60,15 @@ impl<S: DiskStore> RunnerHost for ReplicaHost<S> {
 
     fn await_reads(&mut self) {
         self.reads.iter().for_each(|reads| reads.wait());
+        self.evaluations.wait();
+    }
+
+    fn start_evaluation(&mut self, evaluator: Evaluator, round: Box<EvaluationRound>) {
+        self.evaluations.start(&self.evaluators, evaluator, round);
+    }
+
+    fn give_up_evaluations(&mut self) {
+        self.evaluations.give_up();
     }
 
     fn acquire_database(&mut self) -> Result<(), String> {

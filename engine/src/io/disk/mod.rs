@@ -3,6 +3,7 @@
 mod abandoned;
 mod commit;
 mod database;
+mod evaluators;
 mod files;
 mod host;
 pub(crate) mod pool;
@@ -22,6 +23,7 @@ use rustix::thread::sched_getaffinity;
 
 use self::commit::Committer;
 use self::database::Database;
+use self::evaluators::EvaluatorPool;
 use self::files::Files;
 pub(crate) use self::files::StateDir;
 use self::host::ReplicaHost;
@@ -31,7 +33,7 @@ use self::space::SpaceMonitor;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore};
 use crate::api::id_map::GroupMap;
 use crate::shard::disk::{
-    DiskReport, DiskRunner, DiskTask, ReadBuffer, ReserveFilter, StartedRead,
+    DiskReport, DiskRunner, DiskTask, ReadBuffer, ReserveFilter, EvaluationRound, StartedRead,
 };
 
 /// The interval at which a starting or stopping shard looks for reports.
@@ -98,6 +100,12 @@ pub(crate) trait DiskWorkers {
         query: &Bytes,
     ) -> Option<StartedRead>;
 
+    /// Likewise offers an evaluation, and returns it if it is declined.
+    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>>;
+
+    /// Passes the finished evaluations to `take`.
+    fn take_rounds(&mut self, take: &mut dyn FnMut(Box<EvaluationRound>));
+
     /// Passes the results of the finished tasks to `take`. Returns whether there were any.
     fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool;
 
@@ -159,6 +167,10 @@ struct Workers<S: DiskStore> {
     reads: Arc<Reports<FinishedRead>>,
     spare_reads: Vec<FinishedRead>,
     read_buffer: ReadBuffer,
+    evaluators: Arc<EvaluatorPool>,
+    rounds: Arc<Reports<Box<EvaluationRound>>>,
+    #[expect(clippy::vec_box, reason = "it is exchanged for the list of `rounds`")]
+    spare_rounds: Vec<Box<EvaluationRound>>,
     syncs_on_drop: bool,
 }
 
@@ -173,6 +185,7 @@ impl<S: DiskStore> Workers<S> {
         database.add_shard(dir.path(), Arc::downgrade(&wake));
         let reports = Reports::<Finished<S>>::new(&wake);
         let reads = Reports::<FinishedRead>::new(&wake);
+        let rounds = Reports::new(&wake);
         let committer =
             database.is_shared().then(|| Committer::start(&spawner, Arc::clone(&reports)));
         let committer = committer.transpose()?.map(Arc::new);
@@ -184,6 +197,9 @@ impl<S: DiskStore> Workers<S> {
             reads,
             spare_reads: Vec::new(),
             read_buffer: ReadBuffer::default(),
+            evaluators: Arc::new(evaluators::new_pool(spawner.clone(), Arc::clone(&rounds))),
+            rounds,
+            spare_rounds: Vec::new(),
             database,
             dir: Arc::new(dir),
             runners: GroupMap::default(),
@@ -206,7 +222,8 @@ impl<S: DiskStore> Workers<S> {
         let earlier = self.runners.insert(group, None);
         assert!(earlier.is_none(), "a group has one task at a time");
         let files = Files::new(Arc::clone(&self.database), Arc::clone(&self.dir), group);
-        let host = ReplicaHost::new(group, Arc::clone(&self.database), Arc::clone(&self.readers));
+        let (readers, evaluators) = (Arc::clone(&self.readers), Arc::clone(&self.evaluators));
+        let host = ReplicaHost::new(group, Arc::clone(&self.database), readers, evaluators);
         Box::new(DiskRunner::with_host(files, Box::new(host)))
     }
 
@@ -276,6 +293,18 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
             return None;
         }
         runner.read_immediately(serial, query, &mut self.read_buffer)
+    }
+
+    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+        match self.runners.get_mut(&round.group()) {
+            Some(Some(runner)) if !self.database.must_reopen() => runner.evaluate_immediately(round),
+            _ => Some(round),
+        }
+    }
+
+    fn take_rounds(&mut self, take: &mut dyn FnMut(Box<EvaluationRound>)) {
+        std::mem::swap(&mut *lock(&self.rounds.all), &mut self.spare_rounds);
+        self.spare_rounds.drain(..).for_each(take);
     }
 
     fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool {

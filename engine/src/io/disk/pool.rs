@@ -79,11 +79,22 @@ impl<T: Send + 'static> Pool<T> {
         spawner: Spawner,
         run: impl Fn(T) -> Option<T> + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let (queue, unstarted) = (VecDeque::new(), THREADS_MAX - 1);
-        let state = State { queue, unstarted, idle: 0, is_waking: true, is_closed: false }.into();
-        let shared =
-            Arc::new(Shared { spawner, run: Box::new(run), state, has_work: Condvar::new() });
-        shared.add_thread().map(|()| Self(shared))
+        let pool = Self::without_threads(spawner, run);
+        let mut state = lock(&pool.0.state);
+        pool.0.add_thread()?;
+        (state.is_waking, state.unstarted) = (true, state.unstarted - 1);
+        drop(state);
+        Ok(pool)
+    }
+
+    /// Like [`Pool::new`], but the first item starts the first thread.
+    pub(super) fn without_threads(
+        spawner: Spawner,
+        run: impl Fn(T) -> Option<T> + Send + Sync + 'static,
+    ) -> Self {
+        let (queue, unstarted) = (VecDeque::new(), THREADS_MAX);
+        let state = State { queue, unstarted, idle: 0, is_waking: false, is_closed: false }.into();
+        Self(Arc::new(Shared { spawner, run: Box::new(run), state, has_work: Condvar::new() }))
     }
 
     /// Moves `items` to the end of the queue.

@@ -54,6 +54,11 @@ impl<S: Storage> BareShard<S> {
         self.shard.disk.limit_queues(bytes);
     }
 
+    /// Lowers the size above which the result of an evaluation needs parts.
+    pub fn limit_evaluated_entries(&mut self, bytes: usize) {
+        self.shard.disk.limit_evaluated_entries(bytes);
+    }
+
     /// Passes the tasks that are due to `start`. Call it after each turn.
     pub fn start_disk_tasks(&mut self, start: impl FnMut(DiskTask)) {
         self.shard.start_disk_tasks(start);

@@ -8,6 +8,8 @@ use raft_core::{GroupId, Storage, StorageError};
 
 use super::{BareShard, DiskRunner, ReplicaFiles};
 use crate::api::disk_machine::ReadView;
+use crate::api::evaluator::Evaluator;
+use crate::shard::disk::EvaluationRound;
 use crate::api::disk_space::is_shortage;
 use crate::api::state_machine::StateMachine;
 use crate::shard::InactiveReplica;
@@ -39,7 +41,7 @@ impl<S: Storage> BareShard<S> {
 }
 
 impl<F: ReplicaFiles> DiskRunner<F> {
-    /// Creates a runner for a state machine without read views. It sets `must_reopen` after a lack
+    /// Creates a runner for a state machine without read views or evaluators. It sets `must_reopen` after a lack
     /// of space, and keeps the state machine closed until the caller clears it.
     pub fn on_shared_database(files: F, must_reopen: Arc<AtomicBool>) -> Self {
         Self::with_host(files, Box::new(SharedDatabase { must_reopen }))
@@ -58,6 +60,12 @@ impl RunnerHost for SharedDatabase {
     fn cancel_reads(&mut self) {}
 
     fn await_reads(&mut self) {}
+
+    fn start_evaluation(&mut self, _: Evaluator, _: Box<EvaluationRound>) {
+        unreachable!("the state machine evaluates no write");
+    }
+
+    fn give_up_evaluations(&mut self) {}
 
     fn acquire_database(&mut self) -> Result<(), String> {
         match self.must_reopen.load(Ordering::Relaxed) {

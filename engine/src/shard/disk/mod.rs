@@ -8,6 +8,7 @@
 //! blocking.
 
 mod checkpoint;
+mod evaluation;
 mod export;
 mod files;
 mod outage;
@@ -23,6 +24,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft_core::{GroupId, Index, SnapshotMeta, Storage, Term, Tick};
 
+pub(crate) use self::evaluation::EvaluationRound;
+use self::evaluation::{EvaluatedTail, Rounds};
 use self::export::Export;
 pub use self::files::ReplicaFiles;
 use self::outage::Outages;
@@ -52,6 +55,7 @@ struct DiskReplica {
     task: Option<RunningTask>,
     callers: Callers,
     unapplied: Unapplied,
+    evaluated: EvaluatedTail,
     /// The limit on a batch is [`BATCH_ENTRIES_MIN`], doubled this many times.
     batch_doublings: u8,
     /// It is in [`DiskMachines::ready`].
@@ -108,6 +112,7 @@ pub(super) struct DiskMachines {
     /// Failed reads are not logged until then.
     next_read_error: Tick,
     pool: PoolProgress,
+    rounds: Rounds,
     space: Space,
     outages: Outages,
     spares: Spares,
@@ -338,6 +343,7 @@ impl<S: Storage> Shard<S> {
                     self.disk.spares.keep_batch(batch);
                 }
                 Output::Read(serial, reply) => self.finish_disk_read(group, serial, reply, io),
+                Output::Evaluated(round) => self.finish_evaluation(&round, io),
                 output => self.finish_job(group, output, io),
             }
         }
@@ -351,7 +357,12 @@ impl<S: Storage> Shard<S> {
     #[inline(never)]
     fn finish_job(&mut self, group: GroupId, output: Output, io: &mut impl Effects) {
         match output {
-            Output::Applied(..) | Output::Read(..) => unreachable!("the caller handles these"),
+            Output::Applied(..) | Output::Read(..) | Output::Evaluated(_) => {
+                unreachable!("the caller handles these")
+            }
+            Output::EvaluationChecked(serial, is_given_up) => {
+                self.finish_evaluation_check(group, serial, is_given_up)
+            }
             Output::Opened(opened) => self.finish_open(group, opened, io),
             Output::Created => self.disk.watch(group).lacks_state = false,
             Output::Digest(index, digest) => {
@@ -423,6 +434,7 @@ impl<S: Storage> Shard<S> {
         }
         self.disk.expire_held_transfers(&mut self.ctx);
         self.advance_outages(io);
+        self.check_evaluations(io);
         self.monitor.set_lacks_space(self.disk.lacks_space());
         if self.ctx.now < self.disk.next_check {
             return;

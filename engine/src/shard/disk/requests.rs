@@ -265,7 +265,7 @@ impl DiskMachines {
     }
 
     #[cold]
-    fn read_error(
+    pub(super) fn read_error(
         &mut self,
         ctx: &Context<impl Storage>,
         group: GroupId,
@@ -273,7 +273,7 @@ impl DiskMachines {
     ) -> RequestError {
         if self.next_read_error <= ctx.now {
             self.next_read_error = ctx.after_timeouts(1);
-            tracing::error!(%group, cause, "a read of the state machine failed");
+            tracing::error!(%group, cause, "a read or an evaluation of the state machine failed");
         }
         RequestError::MACHINE_FAILED
     }
@@ -445,6 +445,7 @@ impl<S: Storage> Shard<S> {
     /// Fails the requests that wait for the state machine.
     pub(super) fn fail_disk_requests(&mut self, group: GroupId, io: &mut impl Effects) {
         self.fail_disk_reads(group, io);
+        self.drop_evaluation(group, io);
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         for (id, to) in std::mem::take(&mut disk.callers.writes) {
             self.reply(to, Err(RequestError::Uncertain { id }), io);

@@ -244,6 +244,7 @@ impl Part for DiskMachines {
             needs_check.then_some(self.next_check),
             self.held_transfers.values().map(|held| held.until).min(),
             self.outages.next_deadline(),
+            self.rounds.next_deadline(),
         ])
     }
 

@@ -6,15 +6,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, Index, LogId, SnapshotMeta, Term};
 
+use super::evaluation::EvaluationRound;
 use super::recovery::DiskRecovery;
 use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::{DiskStateMachine, ImmediateRead, MachineResult};
 use crate::api::footprint::Footprint;
 use crate::api::mailbox::Mailbox;
 use crate::api::reply::copy_reply;
+use crate::api::request::Op;
 use crate::api::slice::Slice;
 use crate::api::splits::Splits;
-use crate::api::state_machine::StateMachine;
+use crate::api::state_machine::{Admission, StateMachine};
 
 /// A shard keeps this many tasks and batches for reuse, if their buffers are this small.
 const SPARES_MAX: usize = 1024;
@@ -110,6 +112,10 @@ pub(super) enum Job {
     CancelReads,
     /// Offers the state machine to answer the reads that are running.
     ExpireReads,
+    /// Pins the state for an evaluation, which runs on another thread.
+    Evaluate(Box<EvaluationRound>),
+    /// Offers the state machine to give up the evaluation with this serial number.
+    ExpireEvaluation(u64),
     Digest(Index),
     /// Does nothing. It follows the first entry of a term in which this replica leads.
     Barrier(Term),
@@ -155,6 +161,7 @@ impl Job {
             Self::Read(..) | Self::CancelReads | Self::Ping(_) | Self::Checkpoint(_) => false,
             Self::BeginExport(_) | Self::ExportChunks(_) | Self::EndExport => false,
             Self::Reopen | Self::Replay(..) | Self::Discard(_) | Self::ExpireReads => false,
+            Self::Evaluate(_) | Self::ExpireEvaluation(_) => false,
         }
     }
 
@@ -174,6 +181,10 @@ pub(super) enum Output {
     Created,
     Applied(Box<Batch>),
     Read(u64, Result<Bytes, String>),
+    /// The evaluation has not reached another thread.
+    Evaluated(Box<EvaluationRound>),
+    /// With whether the state machine has given it up.
+    EvaluationChecked(u64, bool),
     Digest(Index, Result<Option<u64>, String>),
     Barrier(Term),
     Ping(u64),
@@ -297,6 +308,7 @@ impl DiskReport {
 #[derive(Debug)]
 pub(super) struct Summary {
     command_version: fn(&[u8]) -> u8,
+    is_evaluated: fn(&[u8]) -> bool,
     command_footprint: fn(&[u8], &mut Footprint),
     query_footprint: fn(&[u8], &mut Footprint),
     mailbox: Option<Mailbox>,
@@ -309,6 +321,7 @@ impl Summary {
     pub(super) fn of<M: DiskStateMachine>(machine: Option<&M>) -> Box<Self> {
         Box::new(Self {
             command_version: M::command_version,
+            is_evaluated: M::is_evaluated,
             command_footprint: M::command_footprint,
             query_footprint: M::query_footprint,
             mailbox: machine.and_then(M::mailbox).cloned(),
@@ -346,6 +359,11 @@ impl StateMachine for Summary {
 
     fn digest(&self) -> u64 {
         self.mailbox.as_ref().map_or(0, Mailbox::digest)
+    }
+
+    fn admit(&self, op: &Op, _: u64) -> Admission {
+        let evaluates = matches!(op, Op::Write(write) if (self.is_evaluated)(write));
+        Admission { evaluates, ..Admission::default() }
     }
 
     fn command_version(&self, command: &[u8]) -> u8 {

@@ -106,14 +106,16 @@ impl<S: Storage> Shard<S> {
 
     fn expire_parked_of(&mut self, group: GroupId, io: &mut impl Effects) {
         let (now, has_replay) = (self.ctx.now, self.replays.contains(group));
-        let is_working = self.backlog.contains(group) || self.staged.contains(group);
+        let is_working = self.backlog.contains(group)
+            || self.staged.contains(group)
+            || self.disk.is_evaluating(group);
         while let Some(replica) = self.ctx.replicas.get_mut(group) {
             if replica.parked.front().is_none_or(|p| p.until > now) {
                 return;
             }
             let replaying = replica.is_replaying() || replica.leading && has_replay;
             if is_working && replica.leading && !replaying {
-                // These requests wait for slow entries, or for the parts of a large one.
+                // These requests wait for slow entries or evaluations, or for staged parts.
                 let until = self.ctx.after_timeouts(1);
                 return self.parking.extend(&mut self.ctx, group, until);
             }

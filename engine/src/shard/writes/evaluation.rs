@@ -2,8 +2,9 @@
 //! from the state in which that command will be applied.
 //!
 //! Such a request is parked, and so are the group's later writes, until the leader has applied all
-//! that it has proposed. Parked requests already have a byte limit, a deadline and a place in their
-//! pipelines, and are redirected when leadership is lost.
+//! that it has proposed. A state machine on disk does not wait for that; see `disk/evaluation.rs`.
+//! Parked requests already have a byte limit, a deadline and a place in their pipelines, and are
+//! redirected when leadership is lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,11 +13,14 @@ use bytes::Bytes;
 use raft_core::{GroupId, Storage, Tick};
 
 use super::staging::StagedWrites;
+use crate::api::busy::BusyCause;
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::api::staging::Staging;
+use crate::plant::Plant;
 use crate::shard::cut::Cuts;
+use crate::shard::disk::DiskMachines;
 use crate::shard::replicas::panics::AfterPanic;
 use crate::shard::replicas::replica::Parked;
 use crate::shard::{Context, Effects, Part, Shard};
@@ -25,6 +29,13 @@ use crate::shard::{Context, Effects, Part, Shard};
 const TURN_TIME: Duration = Duration::from_millis(2);
 /// How long a request may wait for its evaluation, in election timeouts.
 const WAIT_TIMEOUTS: u64 = 4;
+
+/// The command that is proposed for an evaluated write, after its parts if it has any.
+#[derive(Debug)]
+pub(in crate::shard) struct Replacement {
+    pub(in crate::shard) parts: Vec<Bytes>,
+    pub(in crate::shard) entry: Bytes,
+}
 
 /// The groups whose parked requests wait for an evaluation.
 #[derive(Debug, Default)]
@@ -52,8 +63,9 @@ impl Evaluations {
         ctx: &Context<impl Storage>,
         cuts: &Cuts,
         staged: &StagedWrites,
+        disk: &DiskMachines,
     ) -> bool {
-        self.groups.iter().any(|group| is_evaluation_ready(ctx, cuts, staged, *group))
+        self.groups.iter().any(|group| is_evaluation_ready(ctx, cuts, staged, disk, *group))
     }
 }
 
@@ -78,6 +90,14 @@ impl<S: Storage> Shard<S> {
         if let Some(cause) = self.write_obstacle(group) {
             return self.refuse(group, to, cause, io);
         }
+        if let (Op::Write(write), true) = (&op, self.ctx.is_on_disk) {
+            if let Some(error) = self.version_refusal(group, write) {
+                return self.reject(group, to, error, io);
+            }
+            if self.disk.is_unavailable(group, self.ctx.now) {
+                return self.refuse(group, to, BusyCause::Requests, io);
+            }
+        }
         self.evaluations.groups.insert(group);
         self.park(group, op, to, until.or(Some(self.ctx.after_timeouts(WAIT_TIMEOUTS))), io);
     }
@@ -91,13 +111,18 @@ impl<S: Storage> Shard<S> {
         let in_turn = groups.range(last..).filter(|group| *group != last);
         let in_turn = in_turn.chain(groups.range(..=last)).copied();
         let end = io.clock() + TURN_TIME;
-        for group in Vec::from_iter(
-            in_turn
-                .filter(|group| is_evaluation_ready(&self.ctx, &self.cuts, &self.staged, *group)),
-        ) {
+        let is_ready = |group: &GroupId| {
+            is_evaluation_ready(&self.ctx, &self.cuts, &self.staged, &self.disk, *group)
+        };
+        for group in Vec::from_iter(in_turn.filter(is_ready)) {
             self.evaluations.last = group;
-            self.evaluations.groups.remove(&group);
-            self.evaluate_group(group, end, io);
+            if !self.ctx.is_on_disk {
+                self.evaluations.groups.remove(&group);
+                self.evaluate_group(group, end, io);
+            } else if !self.begin_evaluation(group, io) {
+                self.evaluations.groups.remove(&group);
+                self.unpark(group, io);
+            }
             if io.clock() > end {
                 return;
             }
@@ -123,30 +148,49 @@ impl<S: Storage> Shard<S> {
         let mut writes = in_time.map(|(_, command)| command);
         let mut batch = EvaluationBatch::new(&mut writes, view, unix_ms, bytes_max);
         let is_evaluated = self.ctx.panics.query(group, || replica.machine.evaluate(&mut batch));
-        let mut replacements = batch.into_replacements().into_iter();
+        let replacements = batch.into_replacements();
         if is_evaluated.is_none() {
             return self.fail_evaluation(group, parked, replacements.len(), io);
         }
-        let (count, mut newest) = (parked.len(), replica.newest.index);
-        for request in parked {
-            self.parking.release(&request.op);
-            let is_write = matches!(request.op, Op::Write(_));
-            let replacement = if is_write { replacements.next().flatten() } else { None };
-            let held = self.deferred.len();
-            self.resubmit(group, request, replacement, io);
-            // The remaining replacements assume that exactly the writes before them are proposed.
-            // A read may be logged between them, but its refusal may release other writes.
-            let proposed = self.ctx.replicas.get(group).map(|replica| replica.newest.index);
-            newest.0 +=
-                u64::from(is_write || proposed > Some(newest) && self.deferred.len() >= held);
-            if proposed != Some(newest) {
-                replacements = Vec::new().into_iter();
-            }
-        }
+        let count = parked.len();
+        let whole = |entry| Replacement { parts: Vec::new(), entry };
+        self.propose_replacements(group, parked, replacements.into_iter().map(|it| it.map(whole)), io);
         // Nothing can be proposed during a leadership transfer. Its end unparks the requests.
         if self.ctx.replicas.get(group).is_some_and(|replica| replica.parked.len() == count) {
             self.evaluations.groups.remove(&group);
         }
+    }
+
+    /// Routes the requests that were parked, with one item of `replacements` for each of the first
+    /// writes. Returns how many replacements were proposed as whole entries.
+    pub(in crate::shard) fn propose_replacements(
+        &mut self,
+        group: GroupId,
+        parked: Vec<Parked>,
+        replacements: impl Iterator<Item = Option<Replacement>>,
+        io: &mut impl Effects,
+    ) -> u64 {
+        self.evaluations.groups.remove(&group);
+        let newest = |shard: &Self| shard.ctx.replicas.get(group).map(|it| it.newest.index.0);
+        let mut expected = self.ctx.raft.status(group).map(|status| status.last.index.0);
+        let (mut replacements, mut count) = (Some(replacements), 0);
+        for request in parked {
+            self.parking.release(&request.op);
+            let is_write = matches!(request.op, Op::Write(_));
+            let replacement = replacements.as_mut().filter(|_| is_write).and_then(|it| it.next()?);
+            let (held, is_replaced) = (self.deferred.len(), replacement.is_some());
+            self.resubmit(group, request, replacement, io);
+            // The remaining replacements assume that exactly the writes before them are proposed.
+            // A read may be logged between them, but its refusal may release other writes.
+            let is_logged = is_write || newest(self) > expected && self.deferred.len() >= held;
+            expected = expected.map(|index| index + u64::from(is_logged));
+            if newest(self) == expected {
+                count += u64::from(is_replaced);
+            } else if !Plant::ResultsOutliveRefusal.is_enabled() {
+                replacements = None;
+            }
+        }
+        count
     }
 
     /// Fails the last write that the state machine had taken when it panicked, and routes the other
@@ -173,13 +217,16 @@ impl<S: Storage> Shard<S> {
         &mut self,
         group: GroupId,
         Parked { until, op, reply_to }: Parked,
-        replacement: Option<Bytes>,
+        replacement: Option<Replacement>,
         io: &mut impl Effects,
     ) {
-        if replacement.is_none() {
-            self.route(group, op, reply_to, Some(until), io);
-        } else if let Some((op, to)) = self.deferred.pass(group, op, reply_to) {
-            self.submit(group, op, replacement, to, Some(until), io);
+        let Some(replacement) = replacement else {
+            return self.route(group, op, reply_to, Some(until), io);
+        };
+        let Some((op, to)) = self.deferred.pass(group, op, reply_to) else { return };
+        match replacement.parts.is_empty() {
+            true => self.submit(group, op, Some(replacement.entry), to, Some(until), io),
+            false => self.stage_replacement(group, replacement, (op, to), io),
         }
     }
 }
@@ -189,9 +236,13 @@ fn is_evaluation_ready(
     ctx: &Context<impl Storage>,
     cuts: &Cuts,
     staged: &StagedWrites,
+    disk: &DiskMachines,
     group: GroupId,
 ) -> bool {
-    let replica = ctx.replicas.get(group);
-    let waits = replica.is_some_and(|r| r.leading && !r.parked.is_empty() && !r.is_drained());
+    let replica = ctx.replicas.get(group).filter(|it| it.leading && !it.parked.is_empty());
+    let waits = replica.is_some_and(|replica| match ctx.is_on_disk {
+        true => !disk.can_evaluate(ctx, group),
+        false => !replica.is_drained(),
+    });
     !waits && !cuts.is_paused() && !staged.contains(group)
 }

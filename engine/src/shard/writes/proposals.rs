@@ -36,6 +36,9 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.ctx.replicas.get(group) else { return };
         let admission = self.ctx.panics.query(group, || match evaluated {
             None => replica.machine.admit(&op, unix_ms),
+            Some(command) if self.ctx.is_on_disk => {
+                Admission { command: Some(command), ..Admission::default() }
+            }
             Some(command) => {
                 let admission = replica.machine.admit(&Op::Write(command.clone()), unix_ms);
                 Admission { command: admission.command.or(Some(command)), ..admission }
@@ -45,7 +48,7 @@ impl<S: Storage> Shard<S> {
         else {
             return self.reject_after_panic(group, to, io);
         };
-        if evaluates {
+        if evaluates && !(self.ctx.is_on_disk && self.ctx.view.has_old_peers()) {
             return self.await_evaluation(group, op, to, until, io);
         }
         if may_wait {

@@ -10,6 +10,7 @@ use std::iter::Peekable;
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
 
+use super::evaluation::Replacement;
 use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
@@ -32,6 +33,8 @@ struct StagedWrite {
     request: Parked,
     command: Bytes,
     parts: Parts,
+    /// The entry that the next part must follow, if the parts have come from an evaluator.
+    follows: Option<LogId>,
 }
 
 /// At most one write per group.
@@ -42,6 +45,11 @@ impl StagedWrites {
     #[inline]
     pub(in crate::shard) fn contains(&self, group: GroupId) -> bool {
         !self.0.is_empty() && self.0.contains_key(&group)
+    }
+
+    fn add(&mut self, group: GroupId, write: StagedWrite) {
+        let earlier = self.0.insert(group, write);
+        assert!(earlier.is_none(), "a group stages one command at a time");
     }
 
     /// Parks the request of a group that is no longer led here, ahead of those that waited for it.
@@ -107,11 +115,33 @@ impl<S: Storage> Shard<S> {
             None => {
                 let request =
                     Parked { until: self.ctx.after_timeouts(STALL_TIMEOUTS), op, reply_to };
-                let earlier = self.staged.0.insert(group, StagedWrite { request, command, parts });
-                assert!(earlier.is_none(), "a group stages one command at a time");
+                self.staged.add(group, StagedWrite { request, command, parts, follows: None });
             }
         }
         None
+    }
+
+    /// Begins to propose the parts and the entry that an evaluator has computed for a write.
+    #[cold]
+    pub(super) fn stage_replacement(
+        &mut self,
+        group: GroupId,
+        Replacement { mut parts, entry }: Replacement,
+        (op, reply_to): (Op, ReplyTo),
+        io: &mut impl Effects,
+    ) {
+        let refusal = self.disk.refusal(&self.ctx, &self.leadership, &self.monitor, group, &op);
+        if let Some(cause) = refusal {
+            return self.refuse(group, reply_to, cause, io);
+        }
+        if let Some(error) = self.version_refusal(group, &entry[..]) {
+            return self.reject(group, reply_to, error, io);
+        }
+        parts.push(entry.clone());
+        let parts: Parts = Iterator::peekable(Box::new(parts.into_iter()));
+        let request = Parked { until: self.ctx.after_timeouts(STALL_TIMEOUTS), op, reply_to };
+        let follows = self.ctx.raft.status(group).map(|status| status.last);
+        self.staged.add(group, StagedWrite { request, command: entry, parts, follows });
     }
 
     /// Proposes the parts for which there is room. Returns whether a write has ended.
@@ -154,13 +184,17 @@ impl<S: Storage> Shard<S> {
     fn propose_parts(
         &mut self,
         group: GroupId,
-        StagedWrite { request, parts, .. }: &mut StagedWrite,
+        StagedWrite { request, parts, follows, .. }: &mut StagedWrite,
         window: u64,
     ) -> Result<Option<LogId>, RequestError> {
         // An earlier request of its pipeline may have been refused since.
         self.pipelines
             .order_violation(&mut self.ctx, &mut self.forwarding, group, &request.reply_to)
             .map_or(Ok(()), Err)?;
+        // A change of membership has taken the ID of the next part.
+        if follows.is_some() && *follows != self.ctx.raft.status(group).map(|status| status.last) {
+            return Err(BusyCause::Replication.error());
+        }
         let cause = loop {
             if let Some(cause) = self.write_obstacle(group) {
                 break cause;
@@ -180,7 +214,7 @@ impl<S: Storage> Shard<S> {
             else {
                 break BusyCause::Replication;
             };
-            replica.newest = id;
+            (replica.newest, *follows) = (id, follows.and(Some(id)));
             parts.next();
             if parts.len() == 0 {
                 return Ok(Some(id));

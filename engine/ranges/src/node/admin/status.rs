@@ -103,7 +103,7 @@ pub struct RangeCheck {
 }
 
 impl RangeCheck {
-    /// Returns whether two replicas differ, as after a service that is not deterministic.
+    /// Returns whether two replicas differ, as after a fault of memory.
     #[must_use]
     pub fn has_diverged(&self) -> bool {
         self.digests.values().min() != self.digests.values().max()

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::api::disk_machine::ReadView;
+use crate::api::evaluator::Evaluator;
+use crate::shard::disk::EvaluationRound;
 
 /// The reader threads and the database of a node, as one replica uses them. A runner without a host
-/// serves all reads itself.
+/// runs all reads and evaluations itself.
 pub(crate) trait RunnerHost: Send {
     /// Runs a read on another thread, which reports the result to the shard.
     fn start_read(&mut self, view: Arc<ReadView>, serial: u64, query: Bytes);
@@ -20,8 +22,15 @@ pub(crate) trait RunnerHost: Send {
         Vec::new()
     }
 
-    /// Blocks until all reads have ended, and their views are dropped.
+    /// Blocks until all reads have ended, and their views are dropped. It waits briefly for the
+    /// evaluations too.
     fn await_reads(&mut self);
+
+    /// Runs an evaluation on another thread, which passes the round to the shard.
+    fn start_evaluation(&mut self, evaluator: Evaluator, round: Box<EvaluationRound>);
+
+    /// Keeps [`RunnerHost::await_reads`] from waiting for the running evaluations.
+    fn give_up_evaluations(&mut self);
 
     /// Keeps the database from being reopened, until [`RunnerHost::release_database`].
     ///

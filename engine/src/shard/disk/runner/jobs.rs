@@ -12,6 +12,7 @@ use crate::api::disk_space::as_shortage;
 use crate::api::read_failure::is_read_failure;
 use crate::api::slice::Slice;
 use crate::plant::Plant;
+use crate::shard::disk::evaluation::EvaluationRound;
 use crate::shard::disk::files::ReplicaFiles;
 use crate::shard::disk::recovery::DiskRecovery;
 use crate::shard::disk::task::{
@@ -22,6 +23,7 @@ use crate::shard::disk::task::{
 const REPLY_BYTES: usize = 4 << 20;
 /// One job reads about this many bytes of a snapshot.
 const EXPORT_BYTES: usize = 512 << 10;
+const NO_EVALUATOR: &str = "`DiskStateMachine::evaluator` returns `None` although it may block";
 
 impl<F: ReplicaFiles> DiskRunner<F> {
     /// Runs some or all jobs of a task.
@@ -147,6 +149,9 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                     }
                 }
                 Job::ExpireReads => self.expire_reads(task),
+                Job::Evaluate(round) => {
+                    task.outputs.extend(self.evaluate(round)?.map(Output::Evaluated));
+                }
                 job => {
                     task.is_destroyed = matches!(job, Job::Destroy);
                     task.outputs.extend(self.run_other(job, task.slice)?);
@@ -154,7 +159,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 }
             }
             // Replies do not wait for a slow job.
-            if !matches!(task.jobs.front(), Some(Job::Apply(_) | Job::Read(..))) {
+            if !matches!(task.jobs.front(), Some(Job::Apply(_) | Job::Read(..) | Job::Evaluate(_))) {
                 break;
             }
             task.slice.charge();
@@ -227,6 +232,32 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         }
     }
 
+    /// Returns the round, unless another thread takes it.
+    fn evaluate(&mut self, mut round: Box<EvaluationRound>) -> MachineResult<Option<Box<EvaluationRound>>> {
+        let pin = |runner: &mut Self| Ok(runner.opened()?.evaluator(true)?.ok_or(NO_EVALUATOR)?);
+        match (self.query(pin)?, &mut self.host) {
+            (Ok(evaluator), Some(host)) => {
+                host.start_evaluation(evaluator, round);
+                return Ok(None);
+            }
+            (Ok(evaluator), None) => round.run(evaluator),
+            (Err(cause), _) => round.fail(cause),
+        }
+        Ok(Some(round))
+    }
+
+    /// Starts an evaluation without blocking. Returns the round if the state machine declines.
+    pub(crate) fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+        let (Some(machine), Some(host)) = (&mut self.machine, &mut self.host) else {
+            return Some(round);
+        };
+        let Ok(Some(evaluator)) = catch_failure(|| machine.evaluator(false)) else {
+            return Some(round);
+        };
+        host.start_evaluation(evaluator, round);
+        None
+    }
+
     /// Calls a method that changes nothing. Its failure is the inner error.
     fn query<T>(
         &mut self,
@@ -243,8 +274,15 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     #[cold]
     fn run_other(&mut self, job: Job, slice: Slice) -> MachineResult<Option<Output>> {
         Ok(Some(match job {
-            Job::Apply(_) | Job::Read(..) | Job::ExpireReads => {
+            Job::Apply(_) | Job::Read(..) | Job::ExpireReads | Job::Evaluate(_) => {
                 unreachable!("the caller runs these")
+            }
+            Job::ExpireEvaluation(serial) => {
+                let is_given_up = self.query(|it| Ok(it.opened()?.expire_evaluation()))? == Ok(true);
+                if let Some(host) = self.host.as_mut().filter(|_| is_given_up) {
+                    host.give_up_evaluations();
+                }
+                Output::EvaluationChecked(serial, is_given_up)
             }
             Job::Open { has_log } => self.run_opening(|runner| runner.open(has_log))?,
             Job::Adopt(meta) => self.run_opening(|runner| runner.attempt(|it| it.adopt(&meta)))?,

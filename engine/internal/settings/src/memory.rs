@@ -40,6 +40,13 @@ pub fn cgroup_bytes() -> Option<u64> {
     cache.get_or_insert_with(|| (Instant::now(), read())).1
 }
 
+/// Returns how much more this process can use before the kernel ends it, in bytes.
+#[must_use]
+pub fn available_bytes() -> u64 {
+    let of_cgroup = cgroup_bytes().map_or(u64::MAX, |limit| limit.saturating_sub(used_bytes()));
+    bytes("/proc/meminfo", "MemAvailable:").min(of_cgroup)
+}
+
 fn bytes(file: &str, name: &str) -> u64 {
     let text = read_to_string(file).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));

@@ -1,0 +1,203 @@
+//! Keeps one bad call of the service from stopping its range or the whole cluster.
+//!
+//! The call cannot be undone, so its thread is given up and the call is *convicted*: when a request
+//! comes to an equal call, with the same key and input, it fails without running it. The leader
+//! logs that failure like any other, so no later leader repeats the call.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use flaredb_settings::memory::{available_bytes, used_bytes};
+
+use super::aborts::{AbortDelay, CallState, ThreadGuard};
+use crate::sync::lock;
+use crate::wire::Fault;
+
+/// A call expires after this many election timeouts. The engine offers to expire reads after 8.
+const CALL_TIMEOUTS: u32 = 6;
+/// A conviction waits this long for an equal call, unless the convicted call still runs.
+const CONVICTION_TIME: Duration = Duration::from_secs(60);
+/// A call that has taken less memory is never at fault.
+const GROWTH_BYTES_MIN: u64 = 32 << 20;
+/// In the data directory: the digests of the calls that have ended the process.
+const CONVICTIONS_FILE: &str = "FATAL_CALLS";
+/// A key is cut to this many bytes.
+const KEY_BYTES_MAX: usize = 200;
+
+/// The reason that a call is given up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Offence {
+    #[default]
+    Time,
+    Memory,
+    Abort,
+}
+
+impl Offence {
+    pub(crate) fn describe(self, key: &[u8]) -> String {
+        let effect = match self {
+            Self::Time => "takes longer than 6 election timeouts; divide its work",
+            Self::Memory => "takes half of the memory that its node has left; correct the service",
+            Self::Abort => {
+                "aborts its node, as by exhausting the stack or the memory; correct the service"
+            }
+        };
+        format!("the command or query for key \"{}\" {effect}", printable(key))
+    }
+
+    pub(crate) fn fault(self, key: &[u8]) -> Fault {
+        Fault::TooLarge(self.describe(key))
+    }
+}
+
+pub(super) fn printable(key: &[u8]) -> impl std::fmt::Display {
+    key[..key.len().min(KEY_BYTES_MAX)].escape_ascii()
+}
+
+#[derive(Debug)]
+struct Conviction {
+    digest: u64,
+    offence: Offence,
+    /// It holds while the call keeps its thread, so that its repetitions take no further ones.
+    call: Weak<CallState>,
+    /// It also holds for the next equal call, until this time.
+    pending_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Settings {
+    election_timeout: Duration,
+    file: PathBuf,
+    abort_delay: Option<Arc<AbortDelay>>,
+}
+
+/// The limits on the calls of a node's service, and the convicted calls. Until it is started, as in
+/// the simulator, no call expires.
+#[derive(Debug, Default)]
+pub(crate) struct Supervisor {
+    settings: OnceLock<Settings>,
+    convictions: Mutex<Vec<Conviction>>,
+    has_convictions: AtomicBool,
+}
+
+impl Supervisor {
+    /// Sets the limits, and convicts the calls that have ended the last process in `data`.
+    pub(crate) fn start(&self, election_timeout: Duration, data: &Path) {
+        let file = data.join(CONVICTIONS_FILE);
+        for digest in fs::read(&file).unwrap_or_default().as_chunks().0 {
+            self.add(u64::from_le_bytes(*digest), Offence::Abort, Weak::new(), true);
+        }
+        // Usually there is none. One that stays only fails those calls again after the next start.
+        let _ = fs::remove_file(&file);
+        let abort_delay = AbortDelay::install(election_timeout, &file)
+            .inspect_err(|error| tracing::warn!(%error, "failed to install a handler for SIGABRT"));
+        let abort_delay = abort_delay.ok().map(Arc::new);
+        self.settings.get_or_init(|| Settings { election_timeout, file, abort_delay });
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.settings.get().is_some()
+    }
+
+    #[inline]
+    pub(super) fn election_timeout(&self) -> Duration {
+        self.settings.get().map_or(Duration::MAX, |settings| settings.election_timeout)
+    }
+
+    /// Returns the time after which a call expires.
+    pub(super) fn call_limit(&self) -> Duration {
+        self.election_timeout().saturating_mul(CALL_TIMEOUTS)
+    }
+
+    /// Delays an abort of this thread while the guard lives.
+    pub(super) fn guard_thread(&self, state: &Arc<CallState>) -> Option<ThreadGuard> {
+        Some(ThreadGuard::new(self.settings.get()?.abort_delay.as_ref()?, state))
+    }
+
+    /// Convicts the current call of a batch. If that `is_repeated`, the repetition fails even if
+    /// the call has returned by then.
+    pub(super) fn convict(&self, call: &Arc<CallState>, offence: Offence, is_repeated: bool) {
+        let digest = call.digest.load(Relaxed);
+        self.add(digest, offence, Arc::downgrade(call), is_repeated);
+        // The kernel ends a process without notice. An abort has stored its digest itself.
+        if offence == Offence::Memory
+            && let Some(Err(error)) = self.settings.get().map(|it| store(&it.file, digest))
+        {
+            tracing::warn!(%error, "failed to store a call that may end the process");
+        }
+    }
+
+    fn add(&self, digest: u64, offence: Offence, call: Weak<CallState>, is_pending: bool) {
+        let pending_until = is_pending.then(|| Instant::now() + CONVICTION_TIME);
+        let mut convictions = lock(&self.convictions);
+        convictions.push(Conviction { digest, offence, call, pending_until });
+        self.has_convictions.store(true, Relaxed);
+    }
+
+    /// Returns why the call for `key` with this digest must not run, if it must not.
+    #[inline]
+    pub(super) fn offence_of(&self, digest: u64, key: &[u8]) -> Option<Offence> {
+        self.has_convictions.load(Relaxed).then(|| self.find_conviction(digest, key))?
+    }
+
+    #[cold]
+    fn find_conviction(&self, digest: u64, key: &[u8]) -> Option<Offence> {
+        let (mut convictions, now) = (lock(&self.convictions), Instant::now());
+        convictions.retain(|it| it.call.strong_count() > 0 || it.pending_until > Some(now));
+        self.has_convictions.store(!convictions.is_empty(), Relaxed);
+        let conviction = convictions.iter_mut().find(|it| it.digest == digest)?;
+        let (offence, is_from_file) = (conviction.offence, conviction.call.ptr_eq(&Weak::new()));
+        conviction.pending_until = None;
+        drop(convictions);
+        if is_from_file {
+            tracing::error!("{}", offence.describe(key));
+        }
+        Some(offence)
+    }
+}
+
+fn store(file: &Path, digest: u64) -> io::Result<()> {
+    OpenOptions::new().create(true).append(true).open(file)?.write_all(&digest.to_le_bytes())
+}
+
+/// Returns whether the process has grown by as much as it has left, since the first call with this
+/// `seen_bytes`. The other half then gives the leader about as long again to log the failure.
+pub(super) fn has_taken_half(seen_bytes: &mut Option<u64>) -> bool {
+    let bytes = used_bytes();
+    let growth = bytes.saturating_sub(*seen_bytes.get_or_insert(bytes));
+    growth >= GROWTH_BYTES_MIN && growth >= available_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conviction_holds_for_one_repetition_and_while_its_call_runs() {
+        let (supervisor, call) = (Supervisor::default(), Arc::<CallState>::default());
+        for (digest, ends_early) in [(1, true), (2, false)] {
+            let call = if ends_early { Arc::default() } else { Arc::clone(&call) };
+            call.digest.store(digest, Relaxed);
+            supervisor.convict(&call, Offence::Time, true);
+        }
+        let are_refused = || [1, 2, 3].map(|digest| supervisor.offence_of(digest, b"").is_some());
+        assert_eq!([are_refused(), are_refused()], [[true, true, false], [false, true, false]]);
+        drop(call);
+        assert_eq!(are_refused(), [false; 3]);
+    }
+
+    #[test]
+    fn a_stored_call_fails_once_after_a_start() {
+        let (dir, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::default());
+        let file = dir.path().join("FATAL_CALLS");
+        store(&file, 0x0102).unwrap();
+        assert_eq!(fs::read(&file).unwrap(), [2, 1, 0, 0, 0, 0, 0, 0]);
+        supervisor.start(Duration::from_secs(1), dir.path());
+        let offences = [0; 2].map(|_| supervisor.offence_of(0x0102, b""));
+        assert_eq!((offences, file.exists()), ([Some(Offence::Abort), None], false));
+    }
+}
