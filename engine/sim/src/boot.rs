@@ -94,6 +94,9 @@ impl Node {
             shard.use_disk_machines();
             // Lets the queues fill up in some runs.
             shard.limit_disk_queues(plan.snapshot_log_bytes.clamp(2000, 1 << 20) as usize);
+            if let Some(bytes) = plan.service.and_then(|service| service.write_set_bytes()) {
+                shard.limit_evaluated_entries(bytes);
+            }
             make = placeholders();
         }
         shard.set_founder(storage_factory(&log, &newest), &config);

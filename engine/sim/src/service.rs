@@ -185,7 +185,8 @@ impl Cluster {
         let mut plan = Plan::draw(&mut rng, settings.options);
         let Settings { nodes: members, command_version, upgrading_nodes, .. } = settings;
         let write_set_bytes = settings.write_set_bytes;
-        plan.service = Some(ServicePlan { members, command_version, upgrading_nodes, write_set_bytes });
+        plan.service =
+            Some(ServicePlan { members, command_version, upgrading_nodes, write_set_bytes });
         (plan.nodes, plan.replicas) = (inboxes.len(), members.min(3));
         plan.shards = [1, 1, 1, 2][rng.index(4)];
         (plan.groups, plan.clients, plan.objects) = (FIRST_RANGE.number(), 0, Vec::new());

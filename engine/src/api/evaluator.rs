@@ -46,7 +46,16 @@ impl Evaluation {
         (entry_bytes_max, part_bytes): (usize, usize),
     ) -> Self {
         let (entries, parts) = Default::default();
-        Self { in_flight, writes, last, entry_bytes_max, part_bytes, entries, entry_bytes: 0, parts }
+        Self {
+            in_flight,
+            writes,
+            last,
+            entry_bytes_max,
+            part_bytes,
+            entries,
+            entry_bytes: 0,
+            parts,
+        }
     }
 
     /// Returns the entries that follow the pinned state in the log, and precede the first write.

@@ -74,7 +74,10 @@ impl Effects for HostEffects<'_> {
         self.disk.as_mut()?.read_immediately(group, serial, query)
     }
 
-    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+    fn evaluate_immediately(
+        &mut self,
+        round: Box<EvaluationRound>,
+    ) -> Option<Box<EvaluationRound>> {
         match &mut self.disk {
             Some(disk) => disk.evaluate_immediately(round),
             None => Some(round),

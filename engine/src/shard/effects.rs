@@ -71,7 +71,10 @@ pub(crate) trait Effects {
     }
 
     /// Likewise offers an evaluation, and returns it if it needs a task.
-    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+    fn evaluate_immediately(
+        &mut self,
+        round: Box<EvaluationRound>,
+    ) -> Option<Box<EvaluationRound>> {
         Some(round)
     }
 

@@ -3,6 +3,7 @@
 mod clients;
 mod cuts;
 mod database;
+mod evaluation;
 mod failing_database;
 mod faults;
 mod full_database;

@@ -4,6 +4,8 @@ use std::fs::read_to_string;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, getrlimit};
+
 /// A cgroup's limit can change, but finding it takes several files.
 const CGROUP_CACHE_TIME: Duration = Duration::from_secs(5);
 
@@ -40,11 +42,16 @@ pub fn cgroup_bytes() -> Option<u64> {
     cache.get_or_insert_with(|| (Instant::now(), read())).1
 }
 
-/// Returns how much more this process can use before the kernel ends it, in bytes.
+/// Returns how much more this process can use before the kernel ends it or refuses, in bytes.
 #[must_use]
 pub fn available_bytes() -> u64 {
     let of_cgroup = cgroup_bytes().map_or(u64::MAX, |limit| limit.saturating_sub(used_bytes()));
-    bytes("/proc/meminfo", "MemAvailable:").min(of_cgroup)
+    let of_process =
+        [(Resource::As, "VmSize:"), (Resource::Data, "VmData:")].map(|(kind, name)| {
+            Some(getrlimit(kind).current?.saturating_sub(bytes("/proc/self/status", name)))
+        });
+    let of_machine = bytes("/proc/meminfo", "MemAvailable:");
+    of_process.into_iter().flatten().fold(of_machine.min(of_cgroup), u64::min)
 }
 
 fn bytes(file: &str, name: &str) -> u64 {

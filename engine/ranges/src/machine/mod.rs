@@ -43,8 +43,8 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use engine::{
-    ApplyBatch, DiskStateMachine, Evaluator, Footprint, GroupId, ImmediateRead, Index, MachineResult,
-    ReadFailure, ReadView, SnapshotChunks, Splits,
+    ApplyBatch, DiskStateMachine, Evaluator, Footprint, GroupId, ImmediateRead, Index,
+    MachineResult, ReadFailure, ReadView, SnapshotChunks, Splits,
 };
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,9 @@ use crate::outbox::ITEMS_PER_TIMER;
 use crate::registry::{Damage, Gauges, NewWrites, RangeInfo, Upkeep};
 use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
-use crate::wire::{self, Backlog, Claim, Class, Entry, MergePage, Mode, SPLIT_PREFIX, TrailingTime};
+use crate::wire::{
+    self, Backlog, Claim, Class, Entry, MergePage, Mode, SPLIT_PREFIX, TrailingTime,
+};
 
 /// A batch ends once its replies have this size. Its other requests are sent again.
 const BATCH_REPLY_BYTES: usize = 1 << 20;

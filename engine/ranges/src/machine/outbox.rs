@@ -317,7 +317,8 @@ impl Applier<'_> {
                 let ((sender, target), new) = (parse_path(path), decode_stored::<Channel>(stored)?);
                 // A channel needs a hint once it is new, or its shipment has ended.
                 if new.mark.is_none()
-                    && Channel::find(self.view(), &sender, target)?.is_none_or(|it| it.mark.is_some())
+                    && Channel::find(self.view(), &sender, target)?
+                        .is_none_or(|it| it.mark.is_some())
                 {
                     self.note_channel(&sender, target, &new);
                 }

@@ -3,6 +3,7 @@
 mod claims;
 mod expiry;
 mod outboxes;
+mod write_sets;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -75,7 +75,7 @@ impl<'a> Change<'a> {
 
     /// Returns whether it concerns the items of more than one key.
     pub(super) fn has_several_keys(self) -> bool {
-        let limit = || first_path(successor(parse_path(self.path).0));
+        let limit = || first_path(successor(&parse_path(self.path).0));
         self.operation == Operation::Clear && self.end().is_none_or(|end| *end > *limit())
     }
 }
@@ -133,7 +133,8 @@ impl WriteSet<'_> {
     }
 
     fn append(&self, out: &mut Vec<u8>) {
-        let has_reply = |it: Change<'_>| it.space == Space::Receipts && it.value.ends_with(self.reply);
+        let has_reply =
+            |it: Change<'_>| it.space == Space::Receipts && it.value.ends_with(self.reply);
         let position = self.changes().position(has_reply);
         let [old, new] = self.progress;
         let header = Header {
@@ -216,7 +217,9 @@ impl Applier<'_> {
             }
             let Change { operation, space, path, value } = change;
             match operation {
-                Operation::Put => self.machine.items.put(self.snapshot, space, path, Some(value))?,
+                Operation::Put => {
+                    self.machine.items.put(self.snapshot, space, path, Some(value))?
+                }
                 Operation::Delete => self.machine.items.put(self.snapshot, space, path, None)?,
                 Operation::Clear => {
                     self.machine.items.clear(self.snapshot, space, path, change.end())?;

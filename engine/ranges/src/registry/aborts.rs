@@ -67,8 +67,10 @@ impl AbortDelay {
     }
 
     fn hold(&self, state: &CallState) {
-        let (digest, flags) =
-            (state.digest.load(Relaxed).to_le_bytes(), libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND);
+        let (digest, flags) = (
+            state.digest.load(Relaxed).to_le_bytes(),
+            libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND,
+        );
         // SAFETY: The path ends with a zero, and the buffer has the given length. If the file does
         // not open, `write` fails. The process is about to end, and closes the file.
         unsafe {
@@ -76,7 +78,8 @@ impl AbortDelay {
             libc::write(file, digest.as_ptr().cast(), digest.len());
         }
         state.is_aborting.store(true, Relaxed);
-        let polls = (0..EXPIRY_TIMEOUTS * POLLS_PER_TIMEOUT).take_while(|_| !state.is_expired.load(Relaxed));
+        let polls = (0..EXPIRY_TIMEOUTS * POLLS_PER_TIMEOUT)
+            .take_while(|_| !state.is_expired.load(Relaxed));
         // This is `clock_nanosleep`, repeated after interruptions.
         polls.for_each(|_| std::thread::sleep(self.poll_interval));
         std::thread::sleep(self.poll_interval * POLLS_PER_TIMEOUT * COMMIT_TIMEOUTS);
@@ -146,7 +149,9 @@ impl SignalStack {
         let (ss_sp, ss_size) = (stack.0.as_mut_ptr().cast(), stack.0.len());
         // SAFETY: The memory is used for nothing else, and is disabled before it is freed. After a
         // failure, the thread keeps its earlier stack.
-        unsafe { libc::sigaltstack(&libc::stack_t { ss_sp, ss_flags: 0, ss_size }, ptr::null_mut()) };
+        unsafe {
+            libc::sigaltstack(&libc::stack_t { ss_sp, ss_flags: 0, ss_size }, ptr::null_mut())
+        };
         stack
     }
 }

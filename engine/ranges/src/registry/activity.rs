@@ -134,12 +134,22 @@ impl Activity {
     }
 
     fn add<'a>(&'a self, kind: Kind, supervisor: Option<&'a Supervisor>) -> RunningGuard<'a> {
-        let (call, storage_steps, state, request, request_nanos, has_refused_call) = Default::default();
-        let running = Arc::new(Running { kind, started: CoarseTime::now(), call, storage_steps, state });
+        let (call, storage_steps, state, request, request_nanos, has_refused_call) =
+            Default::default();
+        let running =
+            Arc::new(Running { kind, started: CoarseTime::now(), call, storage_steps, state });
         lock(&self.running).push(Arc::clone(&running));
         let supervisor = supervisor.filter(|supervisor| supervisor.is_started());
         let _thread = supervisor.and_then(|supervisor| supervisor.guard_thread(&running.state));
-        RunningGuard { activity: self, running, supervisor, request, request_nanos, has_refused_call, _thread }
+        RunningGuard {
+            activity: self,
+            running,
+            supervisor,
+            request,
+            request_nanos,
+            has_refused_call,
+            _thread,
+        }
     }
 
     /// Expires the batch that runs `query` if its current call has an offence, and returns that.

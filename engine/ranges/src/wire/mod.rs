@@ -21,8 +21,8 @@ pub(crate) use self::encoding::{
     TrailingTime, append, decode, decode_stored, encode, take, take_stored, try_append,
 };
 pub(crate) use self::in_place::{
-    ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_bytes,
-    append_item, decode_batch_reply, take_bytes, take_item,
+    ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_bytes, append_item,
+    decode_batch_reply, take_bytes, take_item,
 };
 pub(crate) use self::outbox::{
     Backlog, ChangedKeys, ChannelInfo, Failed, Message, Notice, Origin, OutboxPage, Shipment,

@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod aborts;
 mod clocks;
 mod damage;
 mod descriptors;
+mod evaluation;
 mod heap;
 mod ids;
 mod modes;

@@ -253,7 +253,7 @@ fn the_survivor_of_a_lost_majority_reports_its_ranges_and_recovers_them() {
     assert_eq!(cluster.admin(1).backup(dir.path().join("backup"), |_| {}).unwrap().ranges, 2);
 }
 
-/// Stores another value on each replica.
+/// Stores another value in each call.
 #[derive(Default)]
 struct Diverging(AtomicU8);
 
@@ -279,6 +279,7 @@ fn a_check_finds_the_range_that_has_diverged() {
     let dir = temp_dir();
     let cluster = TestCluster::new(dir.path(), 2, Diverging::default()).unwrap();
     cluster.split_at("m").unwrap();
+    (1..=2).for_each(|node| crate::evaluation::run_commands_on_all_replicas(cluster.engine(node)));
     cluster.client(1).write("z", ()).wait().unwrap();
     let checks = cluster.admin(2).check().unwrap();
     assert_eq!(Vec::from_iter(checks.iter().map(RangeCheck::has_diverged)), [false, true]);

@@ -84,7 +84,11 @@ fn appends(calls: &[Call]) -> Vec<Step> {
 }
 
 pub(super) fn run(seed: u64, options: Options, is_remote: bool) -> ScenarioReport {
-    let simulation = Simulation::new(|| Lists::new(false))
+    // Every replica runs the commands that a leader on the first node then logs.
+    let is_upgrading = seed % 5 == 4;
+    let service = if is_upgrading { Lists::deterministic } else { Lists::default };
+    let simulation = Simulation::new(service)
+        .upgrading(usize::from(is_upgrading))
         .nodes([3, 3, 5][seed as usize % 3])
         .faults_for(Duration::from_secs(6 + seed % 8))
         .options(options)

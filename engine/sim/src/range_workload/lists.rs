@@ -25,8 +25,19 @@ pub(super) enum Command {
     Delete,
 }
 
-#[derive(Default)]
-pub(super) struct Lists(Noise);
+pub(super) struct Lists(Option<Noise>);
+
+impl Default for Lists {
+    fn default() -> Self {
+        Self(Some(Noise::default()))
+    }
+}
+
+impl Lists {
+    pub(super) fn deterministic() -> Self {
+        Self(None)
+    }
+}
 
 impl Service for Lists {
     type Command = Command;
@@ -39,7 +50,7 @@ impl Service for Lists {
         match command {
             Command::Append(element) | Command::AppendIfEven(element) => {
                 rows.store(LIST, &[&old[..], &[element]].concat());
-                self.0.store(rows);
+                self.0.iter().for_each(|noise| noise.store(rows));
             }
             Command::Load => {
                 rows.store(LIST, &vec![LOADED]);

@@ -36,7 +36,7 @@ struct Clients {
 
 pub(super) fn run(seed: u64, options: Options, is_remote: bool) -> ScenarioReport {
     let retention = Duration::from_secs([1, 1, 20][seed as usize % 3]);
-    let simulation = Simulation::new(|| Relays)
+    let simulation = Simulation::new(Relays::default)
         .nodes([3, 3, 3, 5][seed as usize % 4])
         .options(options)
         .entry_bytes(64 << 10)

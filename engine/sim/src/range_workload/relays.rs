@@ -6,10 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use ranges::{KeyRange, Rows, Service};
 use serde::{Deserialize, Serialize};
 
+use super::noise::Noise;
+
 /// Makes ranges split.
 const PADDING_BYTES: usize = 500;
 
-pub(super) struct Relays;
+#[derive(Default)]
+pub(super) struct Relays(Noise);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Command {
@@ -104,6 +107,7 @@ impl Service for Relays {
         let (own, now, commands) = (key[0], checked_time(rows), add(rows, b"all"));
         rows.store("now", &now);
         rows.put("padding", vec![0; PADDING_BYTES]);
+        self.0.store(rows);
         // These rows are separate, so a lost update of the first shows in their sum.
         let has_caller = !matches!(command, Command::Fire { .. } | Command::Receive { .. });
         add(rows, &[b'c', has_caller.into()]);

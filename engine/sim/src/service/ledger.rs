@@ -102,7 +102,8 @@ impl Ledger {
     pub(super) fn observe(&mut self, group: GroupId, machine: &Machine) {
         let (index, info) = (machine.applied_index(), machine.info());
         if machine.misplaced_entries() > 0 {
-            let what = format!("Results In Place: group {group} has skipped a write set up to {index}");
+            let what =
+                format!("Results In Place: group {group} has skipped a write set up to {index}");
             self.add(Change::Violation(what));
         }
         if self.latest.get(&group).is_some_and(|(latest, _)| *latest >= index) {

@@ -201,7 +201,7 @@ fn a_large_value_needs_a_higher_entry_limit() {
     Simulation::new(|| KeyValue).entry_bytes(200_000).check(0..1, workload);
 }
 
-/// Its rows are equal on all replicas, but its replies are not.
+/// Each run has another reply.
 struct Dice;
 
 impl Service for Dice {
@@ -225,11 +225,11 @@ impl Service for Dice {
 }
 
 #[test]
-fn a_random_reply_is_reported_as_nondeterminism() {
-    let run = Simulation::new(|| Dice).run(0, async |world| {
+fn a_service_may_use_random_numbers() {
+    Simulation::new(|| Dice).check(0..2, async |world| {
         world.heal().await;
-        world.client().write("key", ()).await.unwrap();
+        let (client, id) = (world.client(), world.request_id());
+        let first = client.write_with_id(id, "key", ()).await.unwrap();
+        assert_eq!(client.write_with_id(id, "key", ()).await, Ok(first));
     });
-    let failure = run.report.failure.unwrap();
-    assert!(failure.what.contains("The service is not deterministic"), "{failure:?}");
 }

@@ -15,13 +15,19 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) type EvaluatorPool = Pool<(Evaluator, Box<EvaluationRound>, Arc<()>)>;
 
 /// Starts no thread until the first evaluation.
-pub(super) fn new_pool(spawner: Spawner, finished: Arc<Reports<Box<EvaluationRound>>>) -> EvaluatorPool {
-    Pool::without_threads(spawner, move |(evaluator, mut round, token): (_, Box<EvaluationRound>, _)| {
-        round.run(evaluator);
-        drop(token);
-        finished.add(|all| all.push(round));
-        None
-    })
+pub(super) fn new_pool(
+    spawner: Spawner,
+    finished: Arc<Reports<Box<EvaluationRound>>>,
+) -> EvaluatorPool {
+    Pool::without_threads(
+        spawner,
+        move |(evaluator, mut round, token): (_, Box<EvaluationRound>, _)| {
+            round.run(evaluator);
+            drop(token);
+            finished.add(|all| all.push(round));
+            None
+        },
+    )
 }
 
 /// The evaluations of one replica. Each holds a clone of the token until its evaluator is dropped.
@@ -29,7 +35,12 @@ pub(super) fn new_pool(spawner: Spawner, finished: Arc<Reports<Box<EvaluationRou
 pub(super) struct RunningEvaluations(Option<Arc<()>>);
 
 impl RunningEvaluations {
-    pub(super) fn start(&mut self, pool: &EvaluatorPool, evaluator: Evaluator, round: Box<EvaluationRound>) {
+    pub(super) fn start(
+        &mut self,
+        pool: &EvaluatorPool,
+        evaluator: Evaluator,
+        round: Box<EvaluationRound>,
+    ) {
         pool.push((evaluator, round, Arc::clone(self.0.get_or_insert_default())));
     }
 

@@ -33,7 +33,7 @@ use self::space::SpaceMonitor;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore};
 use crate::api::id_map::GroupMap;
 use crate::shard::disk::{
-    DiskReport, DiskRunner, DiskTask, ReadBuffer, ReserveFilter, EvaluationRound, StartedRead,
+    DiskReport, DiskRunner, DiskTask, EvaluationRound, ReadBuffer, ReserveFilter, StartedRead,
 };
 
 /// The interval at which a starting or stopping shard looks for reports.
@@ -101,7 +101,8 @@ pub(crate) trait DiskWorkers {
     ) -> Option<StartedRead>;
 
     /// Likewise offers an evaluation, and returns it if it is declined.
-    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>>;
+    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>)
+    -> Option<Box<EvaluationRound>>;
 
     /// Passes the finished evaluations to `take`.
     fn take_rounds(&mut self, take: &mut dyn FnMut(Box<EvaluationRound>));
@@ -295,9 +296,14 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
         runner.read_immediately(serial, query, &mut self.read_buffer)
     }
 
-    fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+    fn evaluate_immediately(
+        &mut self,
+        round: Box<EvaluationRound>,
+    ) -> Option<Box<EvaluationRound>> {
         match self.runners.get_mut(&round.group()) {
-            Some(Some(runner)) if !self.database.must_reopen() => runner.evaluate_immediately(round),
+            Some(Some(runner)) if !self.database.must_reopen() => {
+                runner.evaluate_immediately(round)
+            }
             _ => Some(round),
         }
     }

@@ -8,11 +8,11 @@ use raft_core::{GroupId, Storage, StorageError};
 
 use super::{BareShard, DiskRunner, ReplicaFiles};
 use crate::api::disk_machine::ReadView;
-use crate::api::evaluator::Evaluator;
-use crate::shard::disk::EvaluationRound;
 use crate::api::disk_space::is_shortage;
+use crate::api::evaluator::Evaluator;
 use crate::api::state_machine::StateMachine;
 use crate::shard::InactiveReplica;
+use crate::shard::disk::EvaluationRound;
 use crate::shard::disk::RunnerHost;
 
 impl<S: Storage> BareShard<S> {

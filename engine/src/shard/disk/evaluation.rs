@@ -1,5 +1,5 @@
 //! Pipelined evaluation: a leader computes its next entries while earlier ones are in flight. See
-//! decision 0182.
+//! decision 0183.
 //!
 //! A *round* gives a group's first parked writes to one [`Evaluator`]. They stay parked until it
 //! ends, so a round can be dropped at any time. A group has one round at a time.
@@ -138,7 +138,11 @@ impl DiskMachines {
 impl<S: Storage> Shard<S> {
     /// Begins a round for the first parked writes. Returns false if they need none, or must be
     /// refused.
-    pub(in crate::shard) fn begin_evaluation(&mut self, group: GroupId, io: &mut impl Effects) -> bool {
+    pub(in crate::shard) fn begin_evaluation(
+        &mut self,
+        group: GroupId,
+        io: &mut impl Effects,
+    ) -> bool {
         let writes = self.writes_to_evaluate(group);
         let Some((last, in_flight)) = self.disk.in_flight(&self.ctx, group) else { return false };
         if writes.is_empty() || self.disk.is_unavailable(group, self.ctx.now) {
@@ -188,7 +192,8 @@ impl<S: Storage> Shard<S> {
         let EvaluationRound { group, serial, ref evaluation, ref failure } = *round;
         let is_running = self.disk.rounds.end(group, serial);
         let last = self.ctx.raft.status(group).map(|status| status.last);
-        let is_current = last == Some(evaluation.last()) || Plant::OutdatedResultLogged.is_enabled();
+        let is_current =
+            last == Some(evaluation.last()) || Plant::OutdatedResultLogged.is_enabled();
         let Some(replica) =
             self.ctx.replicas.get_mut(group).filter(|it| it.leading && is_running && is_current)
         else {
@@ -264,7 +269,12 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Handles the answer to a [`Job::ExpireEvaluation`].
-    pub(super) fn finish_evaluation_check(&mut self, group: GroupId, serial: u64, is_given_up: bool) {
+    pub(super) fn finish_evaluation_check(
+        &mut self,
+        group: GroupId,
+        serial: u64,
+        is_given_up: bool,
+    ) {
         if is_given_up {
             self.disk.rounds.end(group, serial);
         } else if let Some(round) = self.disk.rounds.running.get_mut(&group) {

@@ -154,7 +154,12 @@ impl<S: Storage> Shard<S> {
         }
         let count = parked.len();
         let whole = |entry| Replacement { parts: Vec::new(), entry };
-        self.propose_replacements(group, parked, replacements.into_iter().map(|it| it.map(whole)), io);
+        self.propose_replacements(
+            group,
+            parked,
+            replacements.into_iter().map(|it| it.map(whole)),
+            io,
+        );
         // Nothing can be proposed during a leadership transfer. Its end unparks the requests.
         if self.ctx.replicas.get(group).is_some_and(|replica| replica.parked.len() == count) {
             self.evaluations.groups.remove(&group);
@@ -177,7 +182,8 @@ impl<S: Storage> Shard<S> {
         for request in parked {
             self.parking.release(&request.op);
             let is_write = matches!(request.op, Op::Write(_));
-            let replacement = replacements.as_mut().filter(|_| is_write).and_then(|it| it.next()?);
+            let replacement =
+                replacements.as_mut().filter(|_| is_write).and_then(|it| it.next()?);
             let (held, is_replaced) = (self.deferred.len(), replacement.is_some());
             self.resubmit(group, request, replacement, io);
             // The remaining replacements assume that exactly the writes before them are proposed.

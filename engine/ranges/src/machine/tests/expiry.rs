@@ -29,9 +29,9 @@ impl Service for Paused {
 
 #[test]
 fn the_view_of_an_expired_query_gives_the_same_reply_as_the_expiry() {
-    let barrier = Arc::new(Barrier::new(2));
+    let (barrier, dir) = (Arc::new(Barrier::new(2)), tempfile::tempdir().unwrap());
     let store = store(Paused(Arc::clone(&barrier)));
-    store.registry().set_query_limit(Duration::ZERO);
+    store.registry().supervisor().start(Duration::ZERO, dir.path());
     let mut machine = store.open(GroupId(LEFT), Path::new("")).unwrap();
     let step = Step { kind: StepKind::Query, ..add(1, "key", 0).steps.remove(0) };
     let request = Request::Run(Run::alone(attempt(1), vec![step]));

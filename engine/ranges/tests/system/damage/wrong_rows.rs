@@ -18,6 +18,7 @@ use super::{
     KEYS, assert_backup_is_complete, assert_filled, fill, key, wait_for_equal_replicas,
     wait_for_warning,
 };
+use crate::evaluation::run_commands_on_all_replicas;
 
 /// Three nodes, whose databases a test can change.
 struct Nodes<S: Service> {
@@ -137,6 +138,7 @@ fn deposit_with_fees(fees: [u64; 3]) -> (Nodes<Bank>, [Arc<AtomicU64>; 3]) {
     let cluster = Nodes::start(fees.clone().map(Bank), 0);
     // A replica that starts later would copy the balance.
     wait_for_equal_replicas(&cluster.nodes[0].admin());
+    cluster.nodes.iter().for_each(|node| run_commands_on_all_replicas(node.engine()));
     cluster.nodes[0].client().write("alice", 100).wait().unwrap();
     (cluster, fees)
 }

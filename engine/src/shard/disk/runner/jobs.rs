@@ -159,7 +159,8 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 }
             }
             // Replies do not wait for a slow job.
-            if !matches!(task.jobs.front(), Some(Job::Apply(_) | Job::Read(..) | Job::Evaluate(_))) {
+            if !matches!(task.jobs.front(), Some(Job::Apply(_) | Job::Read(..) | Job::Evaluate(_)))
+            {
                 break;
             }
             task.slice.charge();
@@ -233,7 +234,10 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     /// Returns the round, unless another thread takes it.
-    fn evaluate(&mut self, mut round: Box<EvaluationRound>) -> MachineResult<Option<Box<EvaluationRound>>> {
+    fn evaluate(
+        &mut self,
+        mut round: Box<EvaluationRound>,
+    ) -> MachineResult<Option<Box<EvaluationRound>>> {
         let pin = |runner: &mut Self| Ok(runner.opened()?.evaluator(true)?.ok_or(NO_EVALUATOR)?);
         match (self.query(pin)?, &mut self.host) {
             (Ok(evaluator), Some(host)) => {
@@ -247,7 +251,10 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     /// Starts an evaluation without blocking. Returns the round if the state machine declines.
-    pub(crate) fn evaluate_immediately(&mut self, round: Box<EvaluationRound>) -> Option<Box<EvaluationRound>> {
+    pub(crate) fn evaluate_immediately(
+        &mut self,
+        round: Box<EvaluationRound>,
+    ) -> Option<Box<EvaluationRound>> {
         let (Some(machine), Some(host)) = (&mut self.machine, &mut self.host) else {
             return Some(round);
         };
@@ -278,7 +285,8 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 unreachable!("the caller runs these")
             }
             Job::ExpireEvaluation(serial) => {
-                let is_given_up = self.query(|it| Ok(it.opened()?.expire_evaluation()))? == Ok(true);
+                let is_given_up =
+                    self.query(|it| Ok(it.opened()?.expire_evaluation()))? == Ok(true);
                 if let Some(host) = self.host.as_mut().filter(|_| is_given_up) {
                     host.give_up_evaluations();
                 }
