@@ -92,8 +92,8 @@ fn pipelined_writes_keep_their_order_and_only_the_leader_evaluates_them() {
         set.wait().unwrap();
         let values = first.into_iter().chain(second).map(|it| value_of(&it.wait().unwrap()));
         assert_eq!(Vec::from_iter(values), Vec::from_iter(start + 1..=start + 200));
-        let error: RequestError = failed.wait().unwrap_err();
-        assert!(!error.is_uncertain(), "{error}");
+        let error = failed.wait().unwrap_err();
+        assert!(matches!(error, RequestError::Refused(_)), "{error}");
         assert_eq!(value_of(&read.wait().unwrap()), start + 200);
     }
     assert!(evaluations.load(SeqCst) < 2 * 600);
