@@ -50,13 +50,16 @@ pub fn available_bytes() -> u64 {
         [(Resource::As, "VmSize:"), (Resource::Data, "VmData:")].map(|(kind, name)| {
             Some(getrlimit(kind).current?.saturating_sub(bytes("/proc/self/status", name)))
         });
-    let of_machine = bytes("/proc/meminfo", "MemAvailable:");
+    let of_machine = field("/proc/meminfo", "MemAvailable:").unwrap_or(u64::MAX);
     of_process.into_iter().flatten().fold(of_machine.min(of_cgroup), u64::min)
 }
 
 fn bytes(file: &str, name: &str) -> u64 {
-    let text = read_to_string(file).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    kibibytes.unwrap_or(0) << 10
+    field(file, name).unwrap_or(0)
+}
+
+fn field(file: &str, name: &str) -> Option<u64> {
+    let text = read_to_string(file).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }

@@ -199,14 +199,20 @@ impl Executor<'_> {
         let (key, start) = (rows.key(), reply.len());
         rows.run(|rows| {
             self.running.begin_call(position, key, input).map_err(|it| it.fault(key))?;
-            match kind {
+            let has_reply = self.running.guard(|| match kind {
                 StepKind::Clear => {
                     rows.clear(..);
                     rows.cancel_all();
+                    Ok(true)
                 }
-                StepKind::Command => self.service.run_command(key, input, rows, reply)?,
-                StepKind::QueryIfExists if rows.is_empty() => return Ok(false),
-                _ => _ = self.service.run_query(key, input, false, rows, reply)?,
+                StepKind::Command => {
+                    self.service.run_command(key, input, rows, reply).map(|()| true)
+                }
+                StepKind::QueryIfExists if rows.is_empty() => Ok(false),
+                _ => self.service.run_query(key, input, false, rows, reply).map(|_| true),
+            })?;
+            if !has_reply {
+                return Ok(false);
             }
             if has_lacked_stack() {
                 // This discards the reply. Nobody sees the fault.

@@ -328,7 +328,7 @@ impl DiskStateMachine for Machine {
 
     fn expire_evaluation(&mut self) -> bool {
         let supervisor = self.store.registry().supervisor();
-        self.gauges.activity().expire_evaluation(supervisor, self.group.number())
+        self.gauges.activity().expire_evaluation(supervisor)
     }
 
     fn sync(&mut self) -> MachineResult {

@@ -96,6 +96,7 @@ impl Applier<'_> {
         match first.pop() {
             // Writing it again has the leader note it when it applies the write set.
             Some((next, command)) if self.machine.items.is_draft() => {
+                self.written_bytes += command.len();
                 self.set(Space::Timers, next.command_path(), Some(command))?;
             }
             Some((next, command)) => self.note_timer(&next, &command),

@@ -46,7 +46,7 @@ pub(super) struct Reader {
 /// Returns the reply for a batch whose current query has taken too long.
 pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
     let supervisor = machine.store.registry().supervisor();
-    let call = machine.gauges.activity().expire_reads(query, supervisor, machine.group.number())?;
+    let call = machine.gauges.activity().expire_reads(query, supervisor)?;
     Some(expired_reply(&call))
 }
 

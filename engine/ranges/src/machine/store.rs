@@ -19,7 +19,9 @@ use crate::service::{EncodedService, Service};
 use crate::spans::Span;
 use crate::storage::{Change, Snapshot, Storage};
 use crate::sync::{lock, read_lock, write_lock};
-use crate::wire::{self, BATCH_FORMAT, FORMAT, TrailingTime, decode_stored, take_stored};
+use crate::wire::{
+    self, BATCH_FORMAT, FORMAT, TrailingTime, WRITE_SET_FORMAT, decode_stored, take_stored,
+};
 
 /// A range of the split size has at least this many buckets. A split reads one of them.
 const BUCKETS_PER_RANGE: u64 = 512;
@@ -74,6 +76,8 @@ struct Shared {
     /// The directory for the rows of diverged replicas.
     quarantine: OnceLock<PathBuf>,
     last_namespace: AtomicU64,
+    /// The newest format of an applied entry, but at least that of batches, and the stored one.
+    entry_format: AtomicU8,
     stored_entry_format: AtomicU8,
     /// Held from reading a record with a layout until the write that changes it.
     layouts: Mutex<()>,
@@ -118,6 +122,7 @@ impl Store {
             has_failed_sync: AtomicBool::default(),
             quarantine: OnceLock::new(),
             last_namespace: AtomicU64::default(),
+            entry_format: AtomicU8::new(BATCH_FORMAT),
             stored_entry_format: AtomicU8::default(),
             layouts: Mutex::default(),
             is_recovered: AtomicBool::default(),
@@ -196,11 +201,12 @@ impl Store {
             return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
         }
         let (format, last_namespace) = self.get(Record::Node, 0)?.unwrap_or((FORMAT, 0));
-        if !(FORMAT..=BATCH_FORMAT).contains(&format) {
+        if !(FORMAT..=WRITE_SET_FORMAT).contains(&format) {
             let message = format!("the database has format {format}; upgrade this program");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         self.0.last_namespace.fetch_max(last_namespace, Relaxed);
+        self.0.entry_format.fetch_max(format, Relaxed);
         self.0.stored_entry_format.store(format, Relaxed);
         // A node must start on a full disk.
         if let Err(error) = self.delete_garbage(self.records(Record::Garbage)?) {
@@ -318,10 +324,19 @@ impl Store {
         }
     }
 
+    /// Has the next commit store that the logs have write sets.
+    #[inline]
+    pub(super) fn note_write_set(&self) {
+        if self.0.entry_format.load(Relaxed) < WRITE_SET_FORMAT {
+            self.0.entry_format.store(WRITE_SET_FORMAT, Relaxed);
+        }
+    }
+
     /// The record has the entry format, so that a release that lacks it does not start. Call this
     /// with the lock on the layouts.
     fn node_record(&self) -> Change {
-        Record::Node.put(0, &(BATCH_FORMAT, self.0.last_namespace.load(Relaxed)))
+        let format = self.0.entry_format.load(Relaxed);
+        Record::Node.put(0, &(format, self.0.last_namespace.load(Relaxed)))
     }
 
     fn delete_garbage(&self, garbage: Vec<(Vec<u8>, Layout)>) -> io::Result<()> {
@@ -392,12 +407,13 @@ impl DiskStore for Store {
                 parts.push((Record::Part, child));
             }
         }
-        let has_new_format = BATCH_FORMAT > self.0.stored_entry_format.load(Relaxed);
+        let format = self.0.entry_format.load(Relaxed);
+        let has_new_format = format > self.0.stored_entry_format.load(Relaxed);
         match has_layouts || has_new_format {
             true => self.write_layouts(spans, changes, &parts)?,
             false => self.write(spans, changes)?,
         }
-        self.0.stored_entry_format.store(BATCH_FORMAT, Relaxed);
+        self.0.stored_entry_format.store(format, Relaxed);
         machines.iter_mut().for_each(|machine| machine.publish());
         Ok(())
     }

@@ -198,6 +198,7 @@ impl Applier<'_> {
             let message = format!("the parts of entry {actual} do not match their checksum");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
+        self.machine.store.note_write_set();
         self.apply_changes(whole, reply).map(|()| true)
     }
 

@@ -12,13 +12,16 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::aborts::{CallState, ThreadGuard};
-use super::supervisor::{Offence, Supervisor, has_taken_half};
+use super::aborts::CallState;
+use super::supervisor::{Offence, Supervisor};
 use crate::storage::{Pairs, Snapshot};
 use crate::sync::lock;
 
 /// A batch of reads or an evaluation ends after this long, so that only one call can be too slow.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
+/// A batch of reads looks at its memory after this many steps in the database, and this long.
+const MEMORY_CHECK_STEPS: u64 = 32;
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
@@ -45,8 +48,9 @@ enum Kind {
 #[derive(Debug)]
 struct Running {
     kind: Kind,
-    started: CoarseTime,
     call: Mutex<Option<Call>>,
+    /// How long the attempts to expire it have seen the current request work.
+    request_nanos: AtomicU64,
     /// Rises before and after each use of the database, so it is odd during one.
     storage_steps: AtomicU64,
     state: Arc<CallState>,
@@ -61,10 +65,11 @@ pub(crate) struct Call {
     pub(crate) position: usize,
     pub(crate) key: Vec<u8>,
     pub(crate) started: CoarseTime,
+    digest: u64,
     /// The reason that it has expired, if it has.
     pub(crate) offence: Offence,
-    /// The value of `storage_steps` at the last attempt to expire it.
-    seen_steps: Option<u64>,
+    /// The time of the last attempt to expire its batch, and the value of `storage_steps` then.
+    last_attempt: Option<(CoarseTime, u64)>,
     /// The memory of the process at the first attempt.
     seen_bytes: Option<u64>,
     /// The last attempt has found it beyond its time.
@@ -95,17 +100,16 @@ impl CoarseTime {
     }
 }
 
-/// Lists a batch until it is dropped, on the thread that has begun it.
+/// Lists a batch until it is dropped.
 pub(crate) struct RunningGuard<'a> {
     activity: &'a Activity,
     running: Arc<Running>,
     /// `None` if the batch cannot expire.
     supervisor: Option<&'a Supervisor>,
     request: AtomicU64,
-    /// When the first call of that request began, or zero.
-    request_nanos: AtomicU64,
     has_refused_call: AtomicBool,
-    _thread: Option<ThreadGuard>,
+    /// The age of the batch at which it last looked at its memory.
+    checked_nanos: AtomicU64,
 }
 
 impl Activity {
@@ -134,46 +138,35 @@ impl Activity {
     }
 
     fn add<'a>(&'a self, kind: Kind, supervisor: Option<&'a Supervisor>) -> RunningGuard<'a> {
-        let (call, storage_steps, state, request, request_nanos, has_refused_call) =
-            Default::default();
-        let running =
-            Arc::new(Running { kind, started: CoarseTime::now(), call, storage_steps, state });
+        let state = Arc::new(CallState { started: CoarseTime::now(), ..CallState::default() });
+        let (call, request_nanos, storage_steps) = Default::default();
+        let running = Arc::new(Running { kind, call, request_nanos, storage_steps, state });
         lock(&self.running).push(Arc::clone(&running));
         let supervisor = supervisor.filter(|supervisor| supervisor.is_started());
-        let _thread = supervisor.and_then(|supervisor| supervisor.guard_thread(&running.state));
+        let (request, has_refused_call, checked_nanos) = Default::default();
         RunningGuard {
             activity: self,
             running,
             supervisor,
             request,
-            request_nanos,
             has_refused_call,
-            _thread,
+            checked_nanos,
         }
     }
 
     /// Expires the batch that runs `query` if its current call has an offence, and returns that.
-    pub(crate) fn expire_reads(
-        &self,
-        query: &[u8],
-        supervisor: &Supervisor,
-        range: u64,
-    ) -> Option<Call> {
-        self.expire(Kind::Reads(query.as_ptr().addr()), supervisor, range)
+    pub(crate) fn expire_reads(&self, query: &[u8], supervisor: &Supervisor) -> Option<Call> {
+        self.find(Kind::Reads(query.as_ptr().addr()))?.expire(supervisor, Call::offence)
     }
 
     /// Likewise expires the evaluation, and returns whether it has.
-    pub(crate) fn expire_evaluation(&self, supervisor: &Supervisor, range: u64) -> bool {
-        self.expire(Kind::Evaluation, supervisor, range).is_some()
+    pub(crate) fn expire_evaluation(&self, supervisor: &Supervisor) -> bool {
+        self.find(Kind::Evaluation).and_then(|it| it.expire(supervisor, Call::offence)).is_some()
     }
 
-    fn expire(&self, kind: Kind, supervisor: &Supervisor, range: u64) -> Option<Call> {
+    fn find(&self, kind: Kind) -> Option<Arc<Running>> {
         let is_current = |running: &&Arc<Running>| running.kind == kind && !running.is_expired();
-        let running = lock(&self.running).iter().rfind(is_current).cloned()?;
-        let call = running.expire(supervisor.call_limit())?;
-        supervisor.convict(&running.state, call.offence, kind == Kind::Evaluation);
-        tracing::error!(range, "{}", call.offence.describe(&call.key));
-        Some(call)
+        lock(&self.running).iter().rfind(is_current).cloned()
     }
 
     /// Returns the call that has run longest.
@@ -185,7 +178,7 @@ impl Activity {
     /// Returns the age of the oldest snapshot that a batch or an export holds.
     pub(crate) fn oldest_snapshot(&self) -> Option<Duration> {
         let export = lock(&self.pins).iter().filter_map(|pin| Some(*pin.upgrade()?)).min();
-        let batch = lock(&self.running).iter().map(|running| running.started).min();
+        let batch = lock(&self.running).iter().map(|running| running.state.started).min();
         export.map(|started| started.elapsed()).max(batch.map(CoarseTime::elapsed))
     }
 }
@@ -195,7 +188,7 @@ impl RunningGuard<'_> {
     #[inline]
     pub(crate) fn set_request(&self, index: usize) {
         self.request.store(index as u64, Relaxed);
-        self.request_nanos.store(0, Relaxed);
+        self.running.request_nanos.store(0, Relaxed);
     }
 
     /// Returns whether it must leave its other reads or writes for the next batch or evaluation.
@@ -216,7 +209,7 @@ impl RunningGuard<'_> {
         self.supervisor.is_some_and(|supervisor| {
             self.has_refused_call.load(Relaxed)
                 || self.running.is_expired()
-                || self.running.started.elapsed() > limit(supervisor)
+                || self.running.state.started.elapsed() > limit(supervisor)
         })
     }
 
@@ -230,10 +223,9 @@ impl RunningGuard<'_> {
         key: &[u8],
         input: &[u8],
     ) -> Result<(), Offence> {
-        let now = CoarseTime::now();
         if let Some(supervisor) = self.supervisor {
             let digest = xxh3_64_with_seed(input, xxh3_64(key));
-            let is_over = self.running.is_expired() || self.is_request_late(now, supervisor);
+            let is_over = self.running.is_expired() || self.is_request_late(supervisor);
             let offence = is_over.then_some(Offence::Time);
             if let Some(offence) = offence.or_else(|| supervisor.offence_of(digest, key)) {
                 self.has_refused_call.store(true, Relaxed);
@@ -244,23 +236,53 @@ impl RunningGuard<'_> {
         let mut call = lock(&self.running.call);
         let call = call.get_or_insert_default();
         (call.request, call.position) = (self.request.load(Relaxed) as usize, position);
-        (call.started, call.seen_steps, call.seen_bytes, call.was_late) = (now, None, None, false);
+        (call.started, call.seen_bytes, call.was_late) = (CoarseTime::now(), None, false);
+        call.digest = self.running.state.digest.load(Relaxed);
         key.clone_into(&mut call.key);
         Ok(())
     }
 
     /// The calls of one write have the same limit together as one has alone.
     #[inline]
-    fn is_request_late(&self, now: CoarseTime, supervisor: &Supervisor) -> bool {
-        match self.request_nanos.load(Relaxed) {
-            0 => {
-                self.request_nanos.store(now.nanos, Relaxed);
-                false
-            }
-            nanos => {
-                let time = now.since(CoarseTime { nanos });
-                self.running.kind == Kind::Evaluation && time > supervisor.call_limit()
-            }
+    fn is_request_late(&self, supervisor: &Supervisor) -> bool {
+        Duration::from_nanos(self.running.request_nanos.load(Relaxed)) > supervisor.call_limit()
+    }
+
+    /// Runs the call that has just begun. If it aborts, the process lives until it has failed.
+    #[inline]
+    pub(crate) fn guard<T>(&self, call: impl FnOnce() -> T) -> T {
+        match self.supervisor.and_then(Supervisor::abort_delay) {
+            Some(delay) => delay.guard(&self.running.state, call),
+            None => call(),
+        }
+    }
+
+    /// Only the batch's own thread writes the counter.
+    fn use_storage<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let steps = self.running.storage_steps.load(Relaxed);
+        if (steps / 2 + 1).is_multiple_of(MEMORY_CHECK_STEPS) {
+            self.check_memory_of_reads();
+        }
+        if self.running.is_expired() {
+            return Err(io::Error::other("the call has expired"));
+        }
+        self.running.storage_steps.store(steps + 1, Relaxed);
+        let result = call();
+        self.running.storage_steps.store(steps + 2, Relaxed);
+        result
+    }
+
+    /// The engine offers to expire reads only after seconds, in which one can collect all its rows.
+    fn check_memory_of_reads(&self) {
+        let (Kind::Reads(_), Some(supervisor)) = (self.running.kind, self.supervisor) else {
+            return;
+        };
+        let age = self.running.state.started.elapsed();
+        if age >= Duration::from_nanos(self.checked_nanos.load(Relaxed)) + MEMORY_CHECK_INTERVAL {
+            self.checked_nanos.store(age.as_nanos() as u64, Relaxed);
+            self.running.expire(supervisor, |call, _, supervisor| {
+                supervisor.has_taken_half(&mut call.seen_bytes).then_some(Offence::Memory)
+            });
         }
     }
 
@@ -272,7 +294,7 @@ impl RunningGuard<'_> {
 
     /// Returns `snapshot` in a form that fails once the batch has expired.
     pub(crate) fn watch<'a>(&'a self, snapshot: &'a dyn Snapshot) -> impl Snapshot + 'a {
-        Watched { snapshot, running: &self.running }
+        Watched { snapshot, running: self }
     }
 }
 
@@ -287,46 +309,53 @@ impl Running {
         self.state.is_expired.load(Relaxed)
     }
 
-    /// Expires the batch if its current call has an offence, and returns that call. One that may be
-    /// waiting for the database is examined again by the next attempt.
-    fn expire(&self, limit: Duration) -> Option<Call> {
-        let mut call = lock(&self.call);
-        let call = call.as_mut().filter(|_| !self.is_expired())?;
-        let steps = self.storage_steps.load(Relaxed);
-        let has_moved = call.seen_steps.replace(steps).is_some_and(|seen| seen != steps);
-        let is_late = call.started.elapsed() >= limit && (steps.is_multiple_of(2) || has_moved);
-        // After a pause of the whole process, an innocent command ends before the next attempt.
-        let is_confirmed =
-            std::mem::replace(&mut call.was_late, is_late) || self.kind != Kind::Evaluation;
-        call.offence = if self.state.is_aborting.load(Relaxed) {
-            Offence::Abort
-        } else if has_taken_half(&mut call.seen_bytes) {
-            Offence::Memory
-        } else if is_late && is_confirmed {
-            Offence::Time
-        } else {
-            return None;
+    /// Expires the batch if `examine` finds an offence of its current call, and returns that call.
+    fn expire(
+        &self,
+        supervisor: &Supervisor,
+        examine: fn(&mut Call, &Self, &Supervisor) -> Option<Offence>,
+    ) -> Option<Call> {
+        let call = {
+            let mut call = lock(&self.call);
+            let call = call.as_mut().filter(|_| !self.is_expired())?;
+            call.offence = examine(call, self, supervisor)?;
+            self.state.is_expired.store(true, Relaxed);
+            call.clone()
         };
-        self.state.is_expired.store(true, Relaxed);
-        Some(call.clone())
+        supervisor.convict(&self.state, call.digest, call.offence, self.kind == Kind::Evaluation);
+        tracing::error!("{}", call.offence.describe(&call.key));
+        Some(call)
     }
+}
 
-    /// Only the batch's own thread writes the counter.
-    fn use_storage<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        if self.is_expired() {
-            return Err(io::Error::other("the call has expired"));
+impl Call {
+    /// Returns its offence. One that may be waiting for the database is left to the next attempt.
+    fn offence(&mut self, running: &Running, supervisor: &Supervisor) -> Option<Offence> {
+        let (now, steps) = (CoarseTime::now(), running.storage_steps.load(Relaxed));
+        let last = self.last_attempt.replace((now, steps));
+        let is_working = steps.is_multiple_of(2) || last.is_some_and(|(_, seen)| seen != steps);
+        let is_evaluation = running.kind == Kind::Evaluation;
+        if let Some((at, _)) = last.filter(|_| is_working && is_evaluation) {
+            // A longer time is a pause of the whole process.
+            let time = now.since(at).min(supervisor.election_timeout() / 2);
+            running.request_nanos.fetch_add(time.as_nanos() as u64, Relaxed);
         }
-        let steps = self.storage_steps.load(Relaxed);
-        self.storage_steps.store(steps + 1, Relaxed);
-        let result = call();
-        self.storage_steps.store(steps + 2, Relaxed);
-        result
+        let is_late = is_working && now.since(self.started) >= supervisor.call_limit();
+        // After such a pause, an innocent command ends before the next attempt.
+        let is_confirmed = std::mem::replace(&mut self.was_late, is_late) || !is_evaluation;
+        if running.state.is_aborting.load(Relaxed) {
+            Some(Offence::Abort)
+        } else if is_working && supervisor.has_taken_half(&mut self.seen_bytes) {
+            Some(Offence::Memory)
+        } else {
+            (is_late && is_confirmed).then_some(Offence::Time)
+        }
     }
 }
 
 struct Watched<'a> {
     snapshot: &'a dyn Snapshot,
-    running: &'a Running,
+    running: &'a RunningGuard<'a>,
 }
 
 impl Snapshot for Watched<'_> {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use flaredb_settings::memory::{available_bytes, used_bytes};
 
-use super::aborts::{AbortDelay, CallState, ThreadGuard};
+use super::aborts::{AbortDelay, CallState};
 use crate::sync::lock;
 use crate::wire::Fault;
 
@@ -21,6 +21,8 @@ use crate::wire::Fault;
 const CALL_TIMEOUTS: u32 = 6;
 /// A conviction waits this long for an equal call, unless the convicted call still runs.
 const CONVICTION_TIME: Duration = Duration::from_secs(60);
+/// It then holds for this many election timeouts, because the first failure may not be logged.
+const LOGGING_TIMEOUTS: u32 = 2;
 /// A call that has taken less memory is never at fault.
 const GROWTH_BYTES_MIN: u64 = 32 << 20;
 /// In the data directory: the digests of the calls that have ended the process.
@@ -64,15 +66,21 @@ struct Conviction {
     offence: Offence,
     /// It holds while the call keeps its thread, so that its repetitions take no further ones.
     call: Weak<CallState>,
-    /// It also holds for the next equal call, until this time.
+    /// It also holds until this time, for the repetition of its batch.
     pending_until: Option<Instant>,
+}
+
+impl Conviction {
+    fn is_running(&self) -> bool {
+        self.call.strong_count() > 0
+    }
 }
 
 #[derive(Debug)]
 struct Settings {
     election_timeout: Duration,
     file: PathBuf,
-    abort_delay: Option<Arc<AbortDelay>>,
+    abort_delay: Option<AbortDelay>,
 }
 
 /// The limits on the calls of a node's service, and the convicted calls. Until it is started, as in
@@ -94,8 +102,8 @@ impl Supervisor {
         // Usually there is none. One that stays only fails those calls again after the next start.
         let _ = fs::remove_file(&file);
         let abort_delay = AbortDelay::install(election_timeout, &file)
-            .inspect_err(|error| tracing::warn!(%error, "failed to install a handler for SIGABRT"));
-        let abort_delay = abort_delay.ok().map(Arc::new);
+            .inspect_err(|error| tracing::warn!(%error, "failed to install a signal handler"));
+        let abort_delay = abort_delay.ok();
         self.settings.get_or_init(|| Settings { election_timeout, file, abort_delay });
     }
 
@@ -113,15 +121,33 @@ impl Supervisor {
         self.election_timeout().saturating_mul(CALL_TIMEOUTS)
     }
 
-    /// Delays an abort of this thread while the guard lives.
-    pub(super) fn guard_thread(&self, state: &Arc<CallState>) -> Option<ThreadGuard> {
-        Some(ThreadGuard::new(self.settings.get()?.abort_delay.as_ref()?, state))
+    #[inline]
+    pub(super) fn abort_delay(&self) -> Option<&AbortDelay> {
+        self.settings.get()?.abort_delay.as_ref()
+    }
+
+    /// Returns whether the process has grown by as much as it has left, since the first call with
+    /// this `seen_bytes`. The other half gives the leader about as long again to log the failure.
+    pub(super) fn has_taken_half(&self, seen_bytes: &mut Option<u64>) -> bool {
+        // A call that was convicted for its memory explains any growth.
+        let is_growing = |it: &Conviction| it.offence == Offence::Memory && it.is_running();
+        if lock(&self.convictions).iter().any(is_growing) {
+            *seen_bytes = None;
+        }
+        let bytes = used_bytes();
+        let growth = bytes.saturating_sub(*seen_bytes.get_or_insert(bytes));
+        growth >= GROWTH_BYTES_MIN && growth >= available_bytes()
     }
 
     /// Convicts the current call of a batch. If that `is_repeated`, the repetition fails even if
     /// the call has returned by then.
-    pub(super) fn convict(&self, call: &Arc<CallState>, offence: Offence, is_repeated: bool) {
-        let digest = call.digest.load(Relaxed);
+    pub(super) fn convict(
+        &self,
+        call: &Arc<CallState>,
+        digest: u64,
+        offence: Offence,
+        is_repeated: bool,
+    ) {
         self.add(digest, offence, Arc::downgrade(call), is_repeated);
         // The kernel ends a process without notice. An abort has stored its digest itself.
         if offence == Offence::Memory
@@ -147,11 +173,12 @@ impl Supervisor {
     #[cold]
     fn find_conviction(&self, digest: u64, key: &[u8]) -> Option<Offence> {
         let (mut convictions, now) = (lock(&self.convictions), Instant::now());
-        convictions.retain(|it| it.call.strong_count() > 0 || it.pending_until > Some(now));
+        convictions.retain(|it| it.is_running() || it.pending_until > Some(now));
         self.has_convictions.store(!convictions.is_empty(), Relaxed);
         let conviction = convictions.iter_mut().find(|it| it.digest == digest)?;
         let (offence, is_from_file) = (conviction.offence, conviction.call.ptr_eq(&Weak::new()));
-        conviction.pending_until = None;
+        let soon = now.checked_add(self.election_timeout().saturating_mul(LOGGING_TIMEOUTS));
+        conviction.pending_until = conviction.pending_until.min(soon);
         drop(convictions);
         if is_from_file {
             tracing::error!("{}", offence.describe(key));
@@ -164,25 +191,24 @@ fn store(file: &Path, digest: u64) -> io::Result<()> {
     OpenOptions::new().create(true).append(true).open(file)?.write_all(&digest.to_le_bytes())
 }
 
-/// Returns whether the process has grown by as much as it has left, since the first call with this
-/// `seen_bytes`. The other half then gives the leader about as long again to log the failure.
-pub(super) fn has_taken_half(seen_bytes: &mut Option<u64>) -> bool {
-    let bytes = used_bytes();
-    let growth = bytes.saturating_sub(*seen_bytes.get_or_insert(bytes));
-    growth >= GROWTH_BYTES_MIN && growth >= available_bytes()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_conviction_outlasts_an_evaluation_that_is_dropped() {
+        let (dir, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::default());
+        supervisor.start(Duration::from_secs(1000), dir.path());
+        supervisor.convict(&Arc::default(), 0, Offence::Time, true);
+        assert_eq!([0; 2].map(|_| supervisor.offence_of(0, b"")), [Some(Offence::Time); 2]);
+    }
 
     #[test]
     fn a_conviction_holds_for_one_repetition_and_while_its_call_runs() {
         let (supervisor, call) = (Supervisor::default(), Arc::<CallState>::default());
         for (digest, ends_early) in [(1, true), (2, false)] {
             let call = if ends_early { Arc::default() } else { Arc::clone(&call) };
-            call.digest.store(digest, Relaxed);
-            supervisor.convict(&call, Offence::Time, true);
+            supervisor.convict(&call, digest, Offence::Time, true);
         }
         let are_refused = || [1, 2, 3].map(|digest| supervisor.offence_of(digest, b"").is_some());
         assert_eq!([are_refused(), are_refused()], [[true, true, false], [false, true, false]]);
@@ -196,7 +222,7 @@ mod tests {
         let file = dir.path().join("FATAL_CALLS");
         store(&file, 0x0102).unwrap();
         assert_eq!(fs::read(&file).unwrap(), [2, 1, 0, 0, 0, 0, 0, 0]);
-        supervisor.start(Duration::from_secs(1), dir.path());
+        supervisor.start(Duration::ZERO, dir.path());
         let offences = [0; 2].map(|_| supervisor.offence_of(0x0102, b""));
         assert_eq!((offences, file.exists()), ([Some(Offence::Abort), None], false));
     }

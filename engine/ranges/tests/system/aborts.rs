@@ -29,6 +29,7 @@ enum Command {
     Recurse,
     AllocateTooMuch,
     Leak,
+    Sleep(Duration),
     Schedule(Box<Command>),
     Send(String, Box<Command>),
 }
@@ -39,36 +40,43 @@ fn recurse(depth: u64) -> u64 {
     if black_box(depth) == u64::MAX { 0 } else { black_box([recurse(depth + 1); 20])[0] + 1 }
 }
 
-fn leak() -> ! {
+fn leak(mut step: impl FnMut()) -> ! {
     let limit = Some(memory_bytes(process::id(), "VmData:") + HEADROOM_BYTES);
     setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit }).unwrap();
+    let mut taken = Vec::new();
     loop {
-        black_box(vec![1_u8; 1 << 20].leak());
+        step();
+        taken.push(black_box(vec![1_u8; 1 << 20]));
         thread::sleep(Duration::from_millis(2));
     }
 }
 
 impl Service for Fatal {
     type Command = Command;
-    type Query = ();
+    /// Whether it keeps taking memory.
+    type Query = bool;
     type Reply = u64;
     type Error = ();
 
     fn apply(&self, key: &[u8], command: Command, rows: &mut Rows<'_>) -> Result<u64, ()> {
-        let count = self.read(key, (), rows)? + 1;
+        let count = self.read(key, false, rows)? + 1;
         rows.store("", &count);
         match command {
             Command::Add => {}
             Command::Recurse => return Ok(recurse(0)),
             Command::AllocateTooMuch => drop(black_box(vec![1_u8; 1 << 60])),
-            Command::Leak => leak(),
+            Command::Leak => leak(|| {}),
+            Command::Sleep(duration) => thread::sleep(duration),
             Command::Schedule(command) => rows.schedule("", rows.now(), &*command),
             Command::Send(target, command) => rows.send(target, &*command),
         }
         Ok(count)
     }
 
-    fn read(&self, _: &[u8], (): (), rows: &Rows<'_>) -> Result<u64, ()> {
+    fn read(&self, _: &[u8], leaks: bool, rows: &Rows<'_>) -> Result<u64, ()> {
+        if leaks {
+            leak(|| drop(rows.get("")));
+        }
         Ok(rows.load("").unwrap_or(0))
     }
 }
@@ -83,7 +91,8 @@ struct Setup {
 
 #[derive(Serialize, Deserialize)]
 enum Request {
-    Write(String, Command),
+    Write(Vec<(String, Command)>),
+    Leak(String),
     Leader,
     FailedKeys,
     Check,
@@ -109,7 +118,10 @@ fn serve_if_node() {
 fn answer(node: &Node<Fatal>, request: Request) -> String {
     let client = node.client().with_timeout(Duration::from_secs(60));
     match request {
-        Request::Write(key, command) => format!("{:?}", client.write(key, command).wait()),
+        Request::Write(commands) => {
+            format!("{:?}", client.write_many(commands).wait().map(|replies| replies[0]))
+        }
+        Request::Leak(key) => format!("{:?}", client.read(key, true).wait()),
         Request::Leader => {
             node.engine().view().leader(FIRST_RANGE).map_or(0, |it| it.0).to_string()
         }
@@ -164,18 +176,20 @@ impl Cluster {
         }
     }
 
-    /// Sends a command through a follower, and returns the reply. Expects that it ends exactly one
+    /// Sends commands through a follower, and returns the reply. Expects that it ends exactly one
     /// node, whose log names `fatal_key`, and starts that again.
-    fn survive(&mut self, key: &str, command: Command, fatal_key: &str) -> String {
+    fn survive(&mut self, commands: &[(&str, Command)], fatal_key: &str) -> String {
+        let key = commands[0].0;
+        let commands = commands.iter().map(|(key, command)| ((*key).into(), command.clone()));
         let leader = || self.ask(0, &Request::Leader).parse::<usize>().unwrap().checked_sub(1);
         let follower = (wait_for("a leader", leader) + 1) % 3;
-        let reply = self.ask(follower, &Request::Write(key.into(), command));
+        let reply = self.ask(follower, &Request::Write(commands.collect()));
         let ended = wait_for("an abort", || self.nodes.iter_mut().position(|it| !it.is_running()));
         let log = self.nodes[ended].output();
         assert!(log.contains(&format!("for key \"{fatal_key}\"")), "{log}");
 
         // The failed command has left no row.
-        let add = Request::Write(fatal_key.into(), Command::Add);
+        let add = Request::Write(vec![(fatal_key.into(), Command::Add)]);
         let expected = if key == fatal_key && reply.starts_with("Ok") { "Ok(2)" } else { "Ok(1)" };
         assert_eq!(self.ask((ended + 1) % 3, &add), expected);
         self.nodes[ended] = self.spawn(ended);
@@ -194,10 +208,18 @@ fn a_command_that_exhausts_the_stack_or_the_memory_fails_and_ends_one_node() {
         ("allocation", Command::AllocateTooMuch, "aborts its node"),
         ("leak", Command::Leak, "takes half of the memory"),
     ] {
-        let reply = cluster.survive(key, command, key);
+        let reply = cluster.survive(&[(key, command)], key);
         assert!(reply.starts_with("Err(Failed(TooLarge"), "{reply}");
         assert!(reply.contains(key) && reply.contains(cause), "{reply}");
     }
+
+    // The node outlives the repetition of the first command.
+    let commands = [("a", Command::Sleep(Duration::from_secs(2))), ("b", Command::Recurse)];
+    assert!(cluster.survive(&commands, "b").contains("aborts its node"));
+
+    // The use of its rows unwinds a query in time.
+    assert!(cluster.ask(0, &Request::Leak("report".into())).contains("takes half of the memory"));
+    cluster.wait_until_equal();
 }
 
 #[test]
@@ -205,8 +227,8 @@ fn a_timer_or_message_that_aborts_a_node_becomes_a_failed_command() {
     serve_if_node();
     let mut cluster = Cluster::start();
     let schedule = Command::Schedule(Command::Recurse.into());
-    assert_eq!(cluster.survive("timer", schedule, "timer"), "Ok(1)");
+    assert_eq!(cluster.survive(&[("timer", schedule)], "timer"), "Ok(1)");
     let send = Command::Send("target".into(), Command::AllocateTooMuch.into());
-    assert_eq!(cluster.survive("sender", send, "target"), "Ok(1)");
+    assert_eq!(cluster.survive(&[("sender", send)], "target"), "Ok(1)");
     assert_eq!(cluster.ask(0, &Request::FailedKeys), "target;timer;");
 }

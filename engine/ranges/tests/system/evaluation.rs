@@ -159,7 +159,7 @@ impl Fixture {
 
     fn last_index(&self) -> u64 {
         let (client, step) = (self.cluster.engine(1).client(), AdminStep::status().on_leader());
-        wait_for("a status", || client.admin_step(FIRST_RANGE, step.clone()).wait()).last.index.0
+        wait_for("a status", || client.admin_step(FIRST_RANGE, step.clone()).wait()).last.0
     }
 }
 

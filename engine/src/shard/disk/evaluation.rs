@@ -45,9 +45,6 @@ impl EvaluationRound {
     /// Runs and drops the evaluator.
     pub(crate) fn run(&mut self, evaluator: Evaluator) {
         self.failure = catch_failure(|| evaluator(&mut self.evaluation)).err();
-        if self.evaluation.results().0.is_empty() {
-            self.failure.get_or_insert_with(|| "its evaluator has proposed no entry".to_owned());
-        }
     }
 
     pub(super) fn fail(&mut self, cause: String) {
@@ -68,6 +65,8 @@ struct RunningRound {
     since: Tick,
     /// A [`Job::ExpireEvaluation`] is queued or running.
     is_being_checked: bool,
+    /// The group refuses writes until the round ends, so that it takes no further thread.
+    has_stalled: bool,
 }
 
 /// The running rounds of a shard.
@@ -84,10 +83,10 @@ impl Rounds {
         (!self.running.is_empty()).then_some(self.next_check)
     }
 
-    /// Returns whether this was the group's running round.
-    fn end(&mut self, group: GroupId, serial: u64) -> bool {
-        let is_running = self.running.get(&group).is_some_and(|round| round.serial == serial);
-        is_running && self.running.remove(&group).is_some()
+    /// Returns the group's running round, if it was this one.
+    fn end(&mut self, group: GroupId, serial: u64) -> Option<RunningRound> {
+        self.running.get(&group).filter(|round| round.serial == serial)?;
+        self.running.remove(&group)
     }
 }
 
@@ -95,6 +94,12 @@ impl DiskMachines {
     #[inline]
     pub(in crate::shard) fn is_evaluating(&self, group: GroupId) -> bool {
         self.rounds.running.contains_key(&group)
+    }
+
+    /// Whether a write that needs an evaluation must be refused.
+    pub(in crate::shard) fn refuses_evaluations(&self, group: GroupId, now: Tick) -> bool {
+        self.rounds.running.get(&group).is_some_and(|round| round.has_stalled)
+            || self.is_unavailable(group, now)
     }
 
     pub(in crate::shard) fn limit_evaluated_entries(&mut self, bytes: usize) {
@@ -157,7 +162,7 @@ impl<S: Storage> Shard<S> {
         if self.disk.rounds.running.is_empty() {
             self.disk.rounds.next_check = Tick(since.0 + self.disk.check_interval());
         }
-        let running = RunningRound { serial, since, is_being_checked: false };
+        let running = RunningRound { serial, since, is_being_checked: false, has_stalled: false };
         self.disk.rounds.running.insert(group, running);
 
         let round = Box::new(EvaluationRound { group, serial, evaluation, failure: None });
@@ -190,12 +195,16 @@ impl<S: Storage> Shard<S> {
     /// Proposes the results of a round, unless they are outdated.
     pub(crate) fn finish_evaluation(&mut self, round: &EvaluationRound, io: &mut impl Effects) {
         let EvaluationRound { group, serial, ref evaluation, ref failure } = *round;
-        let is_running = self.disk.rounds.end(group, serial);
+        let Some(running) = self.disk.rounds.end(group, serial) else { return };
+        let (entries, parts) = evaluation.results();
+        // One that was given up may return before the answer to the check arrives.
+        let is_idle = entries.is_empty() && !running.is_being_checked;
+        let failure =
+            failure.as_deref().or(is_idle.then_some("its evaluator has proposed nothing"));
         let last = self.ctx.raft.status(group).map(|status| status.last);
         let is_current =
             last == Some(evaluation.last()) || Plant::OutdatedResultLogged.is_enabled();
-        let Some(replica) =
-            self.ctx.replicas.get_mut(group).filter(|it| it.leading && is_running && is_current)
+        let Some(replica) = self.ctx.replicas.get_mut(group).filter(|it| it.leading && is_current)
         else {
             return;
         };
@@ -207,11 +216,10 @@ impl<S: Storage> Shard<S> {
             _ => None,
         });
         let places = places.zip(evaluation.writes()).take_while(|((_, a), b)| is_equal(a, b));
-        let (entries, parts) = evaluation.results();
         let (mut matched, mut failed) = (0, None);
         for ((place, _), _) in places {
             if matched == entries.len() {
-                failed = failure.as_ref().map(|cause| (place, cause));
+                failed = failure.map(|cause| (place, cause));
                 break;
             }
             matched += 1;
@@ -244,7 +252,7 @@ impl<S: Storage> Shard<S> {
         self.disk.read_error(&self.ctx, group, cause)
     }
 
-    /// Asks the state machines about their slow rounds, and drops those that have stalled.
+    /// Asks the state machines about their slow rounds, and fails the writes of stalled ones.
     pub(super) fn check_evaluations(&mut self, io: &mut impl Effects) {
         let (now, interval) = (self.ctx.now, self.disk.check_interval());
         if self.disk.rounds.next_deadline().is_none_or(|at| now < at) {
@@ -258,12 +266,14 @@ impl<S: Storage> Shard<S> {
         slow.sort_unstable();
         for group in slow {
             let Some(round) = self.disk.rounds.running.get_mut(&group) else { continue };
-            if now.0 >= round.since.0 + STALL_TIMEOUTS * self.disk.timeout_ticks {
-                self.disk.suspect_machine(&self.ctx, group, "an evaluation does not return");
-                self.drop_evaluation(group, io);
-            } else if !std::mem::replace(&mut round.is_being_checked, true) {
-                let job = Job::ExpireEvaluation(round.serial);
+            round.has_stalled = now.0 >= round.since.0 + STALL_TIMEOUTS * self.disk.timeout_ticks;
+            let (has_stalled, job) = (round.has_stalled, Job::ExpireEvaluation(round.serial));
+            if !std::mem::replace(&mut round.is_being_checked, true) {
                 self.disk.enqueue(group).jobs.push_back(job);
+            }
+            if has_stalled {
+                self.disk.suspect_machine(&self.ctx, group, "an evaluation does not return");
+                self.unpark(group, io);
             }
         }
     }

@@ -42,6 +42,10 @@ impl<S: Storage> Shard<S> {
         if let Op::ReadHere(query) = op {
             return self.serve_stale_read(group, query, to, io);
         }
+        // A request with a deadline was counted before it was parked.
+        if leading && until.is_none() {
+            self.leadership.count_request(group);
+        }
         match (leading, leader) {
             (true, _) if replica.is_catching_up() => self.park(group, op, to, until, io),
             // Preserve order: an earlier write of this caller may be parked.
@@ -51,10 +55,7 @@ impl<S: Storage> Shard<S> {
             (true, _) if is_staging && (matches!(op, Op::Write(_)) || to.follows_writes()) => {
                 self.park(group, op, to, until, io);
             }
-            (true, _) => {
-                self.leadership.count_request(group);
-                self.submit(group, op, None, to, until, io);
-            }
+            (true, _) => self.submit(group, op, None, to, until, io),
             // An unreachable leader is about to be replaced, so park the request rather than
             // redirect the client to it.
             (false, Some(leader)) if leader != node && self.ctx.view.is_connected(leader) => {

@@ -94,7 +94,7 @@ impl<S: Storage> Shard<S> {
             if let Some(error) = self.version_refusal(group, write) {
                 return self.reject(group, to, error, io);
             }
-            if self.disk.is_unavailable(group, self.ctx.now) {
+            if self.disk.refuses_evaluations(group, self.ctx.now) {
                 return self.refuse(group, to, BusyCause::Requests, io);
             }
         }

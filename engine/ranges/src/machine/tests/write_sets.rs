@@ -95,6 +95,11 @@ fn recorded_write_sets_need_no_service() {
     }
     node.note("digest", &node.open(LEFT).state_digest().to_le_bytes());
     assert_eq!(node.transcript, FORMAT_5);
+
+    // Release 0.1.4 does not start with a first byte above 3.
+    let storage = Arc::clone(node.store.storage());
+    assert_eq!(storage.snapshot().unwrap().get(&[0; 10]).unwrap().unwrap()[0], 5);
+    Store::new(Arc::new(Sizes), storage, 1).unwrap();
 }
 
 #[test]

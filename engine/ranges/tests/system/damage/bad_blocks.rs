@@ -149,7 +149,8 @@ fn two_replicas_that_cannot_apply_are_rebuilt_one_after_the_other() {
     let mut cluster = start(dir.path(), 500);
     cluster.partition(&[3]);
     damage(&cluster, &[(1, &row(MIDDLES[1])), (2, &row(MIDDLES[1]))]);
-    // Only node 3 can apply these.
+    // Only node 3 can apply these. A damaged leader could not evaluate them.
+    (1..=2).for_each(|node| crate::evaluation::run_commands_on_all_replicas(cluster.engine(node)));
     let (client, number) = (cluster.client(1), MIDDLES[1]);
     let writes = Vec::from_iter((number..number + 20).map(|it| client.put(key(it), vec![8; 200])));
     for node in [1, 2] {

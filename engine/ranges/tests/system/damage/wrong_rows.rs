@@ -211,6 +211,7 @@ fn a_merge_without_a_majority_saves_the_states_that_it_discards() {
     admin.split_at("b").unwrap();
     wait_for_equal_replicas(&admin);
     fees.iter().zip(1..).for_each(|(fee, value)| fee.store(value, Relaxed));
+    cluster.nodes.iter().for_each(|node| run_commands_on_all_replicas(node.engine()));
     client.write("bob", 100).wait().unwrap();
 
     // The autopilot would not begin this merge once it has compared the replicas.
