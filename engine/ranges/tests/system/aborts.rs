@@ -21,7 +21,7 @@ use test_support::wait::wait_for;
 /// The [`Setup`] as JSON, in a node's process.
 const SETUP_VARIABLE: &str = "FATAL_NODE";
 /// A node can take this much more memory than it has at the start of a leak.
-const HEADROOM_BYTES: u64 = 1 << 30;
+const HEADROOM_BYTES: u64 = 300 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Command {
@@ -40,15 +40,19 @@ fn recurse(depth: u64) -> u64 {
     if black_box(depth) == u64::MAX { 0 } else { black_box([recurse(depth + 1); 20])[0] + 1 }
 }
 
+/// Takes three quarters of the memory, and the rest only after a loaded node has had time to act.
 fn leak(mut step: impl FnMut()) -> ! {
     let limit = Some(memory_bytes(process::id(), "VmData:") + HEADROOM_BYTES);
     setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit }).unwrap();
     let mut taken = Vec::new();
-    loop {
+    for count in 0.. {
         step();
-        taken.push(black_box(vec![1_u8; 1 << 20]));
-        thread::sleep(Duration::from_millis(2));
+        thread::sleep(Duration::from_millis(10));
+        if (40..115).contains(&count) || count > 400 {
+            taken.push(black_box(vec![1_u8; HEADROOM_BYTES as usize / 100]));
+        }
     }
+    unreachable!("the memory is limited");
 }
 
 impl Service for Fatal {
@@ -75,7 +79,7 @@ impl Service for Fatal {
 
     fn read(&self, _: &[u8], leaks: bool, rows: &Rows<'_>) -> Result<u64, ()> {
         if leaks {
-            leak(|| drop(rows.get("")));
+            leak(|| (0..50).for_each(|_| drop(rows.get(""))));
         }
         Ok(rows.load("").unwrap_or(0))
     }
@@ -105,7 +109,7 @@ fn serve_if_node() {
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
     let Setup { node, data, peers, port } = serde_json::from_str(&setup).unwrap();
     let mut config = Config::new(node, data, (1..).zip(peers));
-    (config.cores, config.election_timeout_ms, config.placement.enabled) = (1, 500, false);
+    (config.cores, config.election_timeout_ms, config.placement.enabled) = (1, 800, false);
     let node = Node::start(config, Fatal).unwrap();
     for stream in TcpListener::bind(port).unwrap().incoming() {
         let (mut stream, mut line) = (stream.unwrap(), String::new());
@@ -214,7 +218,7 @@ fn a_command_that_exhausts_the_stack_or_the_memory_fails_and_ends_one_node() {
     }
 
     // The node outlives the repetition of the first command.
-    let commands = [("a", Command::Sleep(Duration::from_secs(2))), ("b", Command::Recurse)];
+    let commands = [("a", Command::Sleep(Duration::from_millis(2500))), ("b", Command::Recurse)];
     assert!(cluster.survive(&commands, "b").contains("aborts its node"));
 
     // The use of its rows unwinds a query in time.

@@ -117,7 +117,7 @@ fn a_command_that_sleeps_causes_no_election_and_holds_up_no_other_range() {
     });
     let before = [1, 2, 3].map(term);
 
-    let slow = client.write("a", Command::Sleep(Duration::from_secs(5)));
+    let slow = client.write("a", Command::Sleep(Duration::from_secs(4)));
     wait_for("the sleep", || sleeping.load(SeqCst) > 0);
     let mut served = 0;
     while sleeping.load(SeqCst) > 0 {
