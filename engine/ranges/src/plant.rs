@@ -117,8 +117,8 @@ pub enum Plant {
     WriteSetHasNoFootprint,
     /// Watchers and readers of several ranges do not learn of the rows in a write set.
     WriteSetNotAnnounced,
-    /// A snapshot lacks the parts of a write set.
-    PartsNotInSnapshot,
+    /// The parts of a write set stay after it, and become the end of a later one.
+    PartsKept,
 }
 
 impl Plant {

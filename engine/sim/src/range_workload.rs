@@ -74,12 +74,12 @@ fn run_lists(seed: u64, options: Options) -> ScenarioReport {
             placement.merge_bytes = 1100;
             placement.min_ranges = 2;
         });
-    simulation.retention(retention).run(seed, |world| operate(world, retention))
+    simulation.retention(retention).run(seed, |world| operate(world, retention, options.leases))
 }
 
-async fn operate(world: World<Lists>, retention: Duration) {
+async fn operate(world: World<Lists>, retention: Duration, has_leases: bool) {
     let pause = async || world.sleep(Duration::from_millis(world.random(2000))).await;
-    let clients = Clients::new(world.clone(), retention);
+    let clients = Clients::new(world.clone(), retention, has_leases);
     clients.change_cold_keys(Command::Load).await;
     clients.start();
     await_ranges(&world, |count| count >= LOADED_RANGES).await;

@@ -15,7 +15,6 @@ use super::read::Reader;
 use super::sums::Sums;
 use super::{Descriptor, Machine, Marks, Progress};
 use crate::keys::{Layout, Space, parse_path_into};
-use crate::plant::Plant;
 use crate::registry::{Damage, Pin};
 use crate::storage::Snapshot;
 use crate::view::View;
@@ -155,7 +154,6 @@ pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult 
             match space {
                 // An export has them first, in ascending order.
                 Space::Rows => machine.items.append_row(path, value.to_vec())?,
-                Space::Parts if Plant::PartsNotInSnapshot.is_enabled() => {}
                 _ => machine.items.replace(space, path, None, Some(value.to_vec()))?,
             }
         }

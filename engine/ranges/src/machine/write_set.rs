@@ -168,7 +168,9 @@ impl Applier<'_> {
         if self.machine.items.total().items_in(Space::Parts) > 0 {
             let parts = self.view().range(Space::Parts, &[], None);
             for (path, part) in parts.collect::<io::Result<Vec<_>>>()? {
-                self.machine.items.replace(Space::Parts, &path, Some(&part), None)?;
+                if !Plant::PartsKept.is_enabled() {
+                    self.machine.items.replace(Space::Parts, &path, Some(&part), None)?;
+                }
                 whole.extend(part);
             }
         }

@@ -237,7 +237,7 @@ pub(super) fn autopilot(plant: autopilot::plant::AutopilotPlant) -> Search {
 pub(super) fn ranges(plant: ranges::plant::Plant) -> Search {
     use ranges::plant::Plant as P;
     match plant {
-        P::InFlightIgnored | P::PartsNotInSnapshot => RANGES,
+        P::InFlightIgnored | P::PartsKept => RANGES,
         P::WriteSetHasNoFootprint => LEASED_RANGES.violates("Workload"),
         P::WriteSetNotAnnounced => OUTBOXES.violates("Workload"),
         P::BatchReceiptIgnored

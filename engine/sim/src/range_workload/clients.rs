@@ -19,6 +19,7 @@ const PAUSE_MS_MAX: u64 = 700;
 const BURST_MAX: u64 = 5;
 /// The lists must stay small enough for their ranges to merge.
 const ELEMENTS_MAX: Element = 400;
+const PROBE_WRITES: usize = 4;
 const CLOCK_SKEW: Duration = Duration::from_secs(10);
 
 /// A write with an ID that was applied or rejected.
@@ -32,6 +33,7 @@ pub(super) struct Decided {
 pub(super) struct Clients {
     world: World<Lists>,
     retention: Duration,
+    has_leases: bool,
     history: RefCell<History>,
     decided: RefCell<Vec<Decided>>,
     last_element: Cell<Element>,
@@ -54,10 +56,19 @@ fn is_decided(result: &WriteResult) -> bool {
 }
 
 impl Clients {
-    pub(super) fn new(world: World<Lists>, retention: Duration) -> Rc<Self> {
+    pub(super) fn new(world: World<Lists>, retention: Duration, has_leases: bool) -> Rc<Self> {
         let (history, decided, is_running, tasks) = Default::default();
         let last_element = Cell::new(DELETED);
-        Rc::new(Self { world, retention, history, decided, last_element, is_running, tasks })
+        Rc::new(Self {
+            world,
+            retention,
+            has_leases,
+            history,
+            decided,
+            last_element,
+            is_running,
+            tasks,
+        })
     }
 
     pub(super) fn start(self: &Rc<Self>) {
@@ -142,6 +153,7 @@ impl Clients {
         }
         let has_room = self.last_element.get() < ELEMENTS_MAX;
         match self.world.random(10) {
+            0 if has_room && self.has_leases => self.probe_leases().await,
             0..=3 if has_room => self.write().await,
             4 | 5 if has_room => self.write_with_id().await,
             6 => self.repeat_old_write().await,
@@ -242,6 +254,30 @@ impl Clients {
         if self.one_in(3) {
             self.world.sleep(Duration::from_micros(1)).await;
             self.read(vec![commands[0].0]).await;
+        }
+    }
+
+    /// Appends to one key, and then at once reads it on nodes that have just asked for a lease.
+    async fn probe_leases(&self) {
+        let (key, readers) = (self.hot_key(), [(); 3].map(|()| self.world.client()));
+        let read = async |client: &Client<Lists>| {
+            let started = self.world.now();
+            if let Ok(list) = client.read(name(key), ()).await {
+                self.record_read("a probe", started, vec![(key, list)]);
+            }
+        };
+        let read_on_all =
+            || future::zip(read(&readers[0]), future::zip(read(&readers[1]), read(&readers[2])));
+        read_on_all().await;
+        self.sleep_up_to(50).await;
+        for _ in 0..PROBE_WRITES {
+            let (started, element) = (self.world.now(), self.last_element.get() + 1);
+            self.last_element.set(element);
+            let commands = vec![(key, Command::Append(element))];
+            let result = self.send(|client| client.write_many(named(&commands))).await;
+            self.record_write(started..self.world.now(), &commands, &result);
+            self.world.sleep(Duration::from_micros(1)).await;
+            read_on_all().await;
         }
     }
 

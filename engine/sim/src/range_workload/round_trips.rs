@@ -19,6 +19,7 @@ const PADDING_BYTES: usize = 3000;
 const SPLIT_BYTES: u64 = 5000;
 
 /// The limits, in round trips.
+const LONE_WRITE_MAX: f64 = 1.3;
 const WRITE_MAX: f64 = 4.5;
 const READ_MAX: f64 = 2.5;
 /// A request that waits for no message.
@@ -58,6 +59,7 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
     simulation.run(seed, async move |world| {
         let test = Test { world, has_leases: options.leases };
         test.load().await;
+        test.lone_writes().await;
         test.uncontended().await;
         test.watchers().await;
         test.mix_on_hot_keys().await;
@@ -118,6 +120,19 @@ impl Test {
         let round_trips = self.expect(label, request).await;
         self.world.note(format_args!("{label} takes {round_trips:.2} round trips"));
         assert!(round_trips <= limit, "{label} takes {round_trips:.2} round trips, above {limit}");
+    }
+
+    /// The fastest node is that of the key's leader.
+    async fn lone_writes(&self) {
+        for key in [0, KEYS / 2, KEYS - 1].map(key) {
+            let mut fastest = f64::MAX;
+            for node in 0..NODES {
+                let write = self.world.client_of(node).write(&key, put(0));
+                fastest = fastest.min(self.expect("a lone write", write).await);
+            }
+            self.world.note(format_args!("a lone write takes {fastest:.2} round trips"));
+            assert!(fastest <= LONE_WRITE_MAX, "a lone write takes {fastest:.2} round trips");
+        }
     }
 
     async fn uncontended(&self) {

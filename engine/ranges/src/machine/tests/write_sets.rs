@@ -128,6 +128,20 @@ fn misplaced_write_sets_and_abandoned_parts_change_nothing() {
 }
 
 #[test]
+fn a_snapshot_has_the_parts_of_an_unfinished_write_set() {
+    let (mut leader, mut follower) = (node(Sizes), node(Sizes));
+    let mut entries = evaluate(&leader, &[], vec![batch(1, "a", 200)]);
+    let last = entries.pop().unwrap();
+    entries.iter().for_each(|part| drop(leader.apply(LEFT, part)));
+    let mut machine = follower.open(LEFT);
+    leader.open(LEFT).snapshot().unwrap().for_each(|it| machine.restore(&it.unwrap()).unwrap());
+    drop(machine);
+    follower.index = leader.index;
+    follower.apply(LEFT, &last);
+    assert_eq!(follower.sums(), [(copy("a"), 200)].into());
+}
+
+#[test]
 fn only_batches_and_comparisons_are_evaluated() {
     let evaluated = [Entry::Batch(header(1)), Entry::TimedBatch(header(1), 0), Entry::Compare];
     assert!(evaluated.iter().all(|entry| Machine::is_evaluated(&entry.encode())));
