@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use self::clients::Clients;
 use self::lists::{Command, Lists};
+use self::noise::Noise;
 use crate::{Options, Scenario, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
@@ -64,7 +65,8 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
 
 fn run_lists(seed: u64, options: Options) -> ScenarioReport {
     let retention = if seed % 3 == 1 { Duration::from_secs(1) } else { RETENTION };
-    let simulation = Simulation::new(Lists::default)
+    let noise = Noise::new(seed);
+    let simulation = Simulation::new(move || Lists(Some(noise.next_release())))
         .spare_nodes(2)
         .dividing_write_sets(seed.is_multiple_of(4).then_some(200))
         .faults_for(Duration::from_secs(5 + seed % 10))

@@ -2,7 +2,7 @@
 
 mod clocks;
 mod split_groups;
-mod versions;
+pub(crate) mod versions;
 
 use std::path::Path;
 use std::process::Command;

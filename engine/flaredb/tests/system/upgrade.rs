@@ -16,6 +16,7 @@ use test_support::resp::{Connection, Reply, ask, connect, text};
 use test_support::upgrade::{Nodes, Upgrade, secret_setting};
 use test_support::wait::wait_for;
 
+use crate::repair::versions::assert_takes_every_write;
 use crate::support::background::Background;
 use crate::support::client::{ClusterClient, Outcome};
 use crate::support::cluster::{Cluster, is_ready};
@@ -200,6 +201,31 @@ fn either_version_administers_a_mixed_cluster() {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     assert_eq!(client.retry(&["SCARD", "queue"]), Reply::Integer(1));
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
+}
+
+#[test]
+fn an_upgraded_cluster_takes_every_write_although_a_node_is_down_or_has_never_started() {
+    for started in [3, 2] {
+        let mut cluster = Cluster::prepare("absent").with_groups(3);
+        cluster.program = release::old_program(Path::new(PROGRAM));
+        (1..=started).for_each(|node| cluster.start_node(node));
+        wait_for("a write", || {
+            ask(cluster.client(1), &["SET", "old", "1"])
+                .is_ok_and(|it| it == Reply::Text("OK".into()))
+        });
+        (3..=started).for_each(|node| cluster.process(node).terminate());
+
+        cluster.program = PROGRAM.into();
+        for node in 1..=2 {
+            cluster.process(node).terminate();
+            cluster.start_node(node);
+            wait_for("the old value", || {
+                ask(cluster.client(node), &["EXISTS", "old"])
+                    .is_ok_and(|it| it == Reply::Integer(1))
+            });
+        }
+        (1..=2).for_each(|node| assert_takes_every_write(&cluster, node));
+    }
 }
 
 struct Loaded {

@@ -15,6 +15,7 @@ use ranges::{Client, Error, Failure, KeyRange, RequestId, Snapshot, Transaction}
 use serde::{Deserialize, Serialize};
 
 use super::lists::{Command, LOADED, List, Lists};
+use super::noise::Noise;
 use crate::{Options, ScenarioReport, Simulation, World};
 
 const SLOTS: Key = 8;
@@ -86,8 +87,8 @@ fn appends(calls: &[Call]) -> Vec<Step> {
 pub(super) fn run(seed: u64, options: Options, is_remote: bool) -> ScenarioReport {
     // Every replica runs the commands that a leader on the first node then logs.
     let is_upgrading = seed % 5 == 4;
-    let service = if is_upgrading { Lists::deterministic } else { Lists::default };
-    let simulation = Simulation::new(service)
+    let noise = (!is_upgrading).then(|| Noise::new(seed));
+    let simulation = Simulation::new(move || Lists(noise.as_ref().map(Noise::next_release)))
         .upgrading(usize::from(is_upgrading))
         .nodes([3, 3, 5][seed as usize % 3])
         .faults_for(Duration::from_secs(6 + seed % 8))

@@ -25,19 +25,8 @@ pub(super) enum Command {
     Delete,
 }
 
-pub(super) struct Lists(Option<Noise>);
-
-impl Default for Lists {
-    fn default() -> Self {
-        Self(Some(Noise::default()))
-    }
-}
-
-impl Lists {
-    pub(super) fn deterministic() -> Self {
-        Self(None)
-    }
-}
+/// Without noise, it is deterministic.
+pub(super) struct Lists(pub(super) Option<Noise>);
 
 impl Service for Lists {
     type Command = Command;

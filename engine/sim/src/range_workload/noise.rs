@@ -1,28 +1,36 @@
-//! Makes a service differ between its runs, its nodes and its starts.
+//! Makes a service differ between its calls, its nodes and its starts.
 
-use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ranges::Rows;
 
-/// The part of a service that no seed determines. It changes no size, so a run stays reproducible.
+use crate::rng::Rng;
+
+/// A source of random numbers that all nodes of a run share, so that no two calls get the same. It
+/// has a seed only so that a failure can be replayed.
 pub(super) struct Noise {
+    state: Arc<AtomicU64>,
     /// Each start of a node is a new release of the service, with another effect.
     release: u64,
 }
 
-impl Default for Noise {
-    fn default() -> Self {
-        Self { release: random() }
-    }
-}
-
 impl Noise {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { state: Arc::new(seed.into()), release: 0 }
+    }
+
+    /// Returns the noise for a node that starts.
+    pub(super) fn next_release(&self) -> Self {
+        Self { state: Arc::clone(&self.state), release: self.random() }
+    }
+
     /// Stores a row that no request reads.
     pub(super) fn store(&self, rows: &mut Rows<'_>) {
-        rows.put("noise", [self.release, random()].map(u64::to_le_bytes).as_flattened());
+        rows.put("noise", [self.release, self.random()].map(u64::to_le_bytes).as_flattened());
     }
-}
 
-fn random() -> u64 {
-    RandomState::new().hash_one(())
+    fn random(&self) -> u64 {
+        Rng::new(self.state.fetch_add(1, Relaxed)).next()
+    }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ranges::Error;
 
+use super::noise::Noise;
 use super::relays::{Command, KEYS, Query, Relays, Reply};
 use crate::node::WALL_START_MS;
 use crate::{Options, ScenarioReport, Simulation, World};
@@ -36,7 +37,8 @@ struct Clients {
 
 pub(super) fn run(seed: u64, options: Options, is_remote: bool) -> ScenarioReport {
     let retention = Duration::from_secs([1, 1, 20][seed as usize % 3]);
-    let simulation = Simulation::new(Relays::default)
+    let noise = Noise::new(seed);
+    let simulation = Simulation::new(move || Relays(noise.next_release()))
         .nodes([3, 3, 3, 5][seed as usize % 4])
         .options(options)
         .entry_bytes(64 << 10)

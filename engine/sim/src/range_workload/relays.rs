@@ -11,8 +11,7 @@ use super::noise::Noise;
 /// Makes ranges split.
 const PADDING_BYTES: usize = 500;
 
-#[derive(Default)]
-pub(super) struct Relays(Noise);
+pub(super) struct Relays(pub(super) Noise);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Command {

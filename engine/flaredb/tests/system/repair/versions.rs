@@ -4,7 +4,7 @@ use test_support::resp::Reply;
 
 use super::*;
 
-fn assert_takes_every_write(cluster: &Cluster, node: usize) {
+pub(crate) fn assert_takes_every_write(cluster: &Cluster, node: usize) {
     let large = "x".repeat(5 << 20);
     for words in [&["MSET", "a", "1", "b", "1"][..], &["MSET", "a", &large, "b", "2"]] {
         wait_for("the write", || {
