@@ -123,7 +123,7 @@ fn misplaced_write_sets_and_abandoned_parts_change_nothing() {
     let large = evaluate(&node, &[], vec![batch(1, "a", 200)]);
     node.apply(LEFT, &large[0]);
     assert_eq!(node.open(LEFT).items.total().items_in(Space::Parts), 1);
-    assert_eq!(node.apply(LEFT, &small[0]), []);
+    assert!(node.apply(LEFT, &small[0]).is_empty());
     assert_eq!(node.open(LEFT).items.total().items(), 0);
 }
 
