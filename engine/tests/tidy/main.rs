@@ -48,13 +48,25 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // Any crate's tests may import it.
     ("test-support", &[]),
     ("flaredb-lua", &[]),
-    ("flaredb", &["engine", "autopilot", "wal", "server-common", "flaredb-lua", "linearizability"]),
+    (
+        "flaredb",
+        &[
+            "engine",
+            "autopilot",
+            "wal",
+            "server-common",
+            "flaredb-settings",
+            "flaredb-lua",
+            "linearizability",
+        ],
+    ),
     // The engine only for the optional adapter; itself to enable that feature in its tests.
     (
         "chainfire",
         &[
             "raft-core",
             "flaredb-checksum",
+            "flaredb-settings",
             "wal",
             "net",
             "engine",

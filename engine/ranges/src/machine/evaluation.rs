@@ -37,7 +37,7 @@ impl KeptDraft {
 
 struct Draft {
     machine: Machine,
-    /// The changes of its write sets. They give the same state on a database that has the first few.
+    /// Those of its write sets. They give the same state on a database that has the first few.
     changes: Changes,
     write_sets: usize,
     /// The entry of the last write set.

@@ -41,8 +41,8 @@ impl<S: Storage> BareShard<S> {
 }
 
 impl<F: ReplicaFiles> DiskRunner<F> {
-    /// Creates a runner for a state machine without read views or evaluators. It sets `must_reopen` after a lack
-    /// of space, and keeps the state machine closed until the caller clears it.
+    /// Creates a runner for a state machine without read views or evaluators. It sets `must_reopen`
+    /// after a lack of space, and keeps the state machine closed until the caller clears it.
     pub fn on_shared_database(files: F, must_reopen: Arc<AtomicBool>) -> Self {
         Self::with_host(files, Box::new(SharedDatabase { must_reopen }))
     }
