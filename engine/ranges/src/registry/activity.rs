@@ -19,6 +19,9 @@ use crate::sync::lock;
 
 /// A batch of reads or an evaluation ends after this long, so that only one call can be too slow.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
+/// An evaluation ends with the batch that reaches this many calls, so that its entries are
+/// replicated while the next batches run.
+const EVALUATION_CALLS_MAX: u64 = 200;
 /// A batch of reads looks at its memory after this many steps in the database, and this long.
 const MEMORY_CHECK_STEPS: u64 = 32;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -107,6 +110,7 @@ pub(crate) struct RunningGuard<'a> {
     /// `None` if the batch cannot expire.
     supervisor: Option<&'a Supervisor>,
     request: AtomicU64,
+    calls: AtomicU64,
     has_refused_call: AtomicBool,
     /// The age of the batch at which it last looked at its memory.
     checked_nanos: AtomicU64,
@@ -143,12 +147,13 @@ impl Activity {
         let running = Arc::new(Running { kind, call, request_nanos, storage_steps, state });
         lock(&self.running).push(Arc::clone(&running));
         let supervisor = supervisor.filter(|supervisor| supervisor.is_started());
-        let (request, has_refused_call, checked_nanos) = Default::default();
+        let (request, calls, has_refused_call, checked_nanos) = Default::default();
         RunningGuard {
             activity: self,
             running,
             supervisor,
             request,
+            calls,
             has_refused_call,
             checked_nanos,
         }
@@ -195,6 +200,8 @@ impl RunningGuard<'_> {
     /// The failure of a refused call is logged at once, because the process may be about to end.
     pub(crate) fn is_spent(&self) -> bool {
         self.has_taken(|_| BATCH_TIME_MAX)
+            || self.running.kind == Kind::Evaluation
+                && self.calls.load(Relaxed) >= EVALUATION_CALLS_MAX
     }
 
     /// Like [`RunningGuard::is_spent`], within a batch of writes. Its other requests must travel
@@ -232,6 +239,7 @@ impl RunningGuard<'_> {
                 return Err(offence);
             }
             self.running.state.digest.store(digest, Relaxed);
+            self.calls.store(self.calls.load(Relaxed) + 1, Relaxed);
         }
         let mut call = lock(&self.running.call);
         let call = call.get_or_insert_default();
