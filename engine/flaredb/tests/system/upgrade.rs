@@ -209,20 +209,15 @@ fn an_upgraded_cluster_takes_every_write_although_a_node_is_down_or_has_never_st
         let mut cluster = Cluster::prepare("absent").with_groups(3);
         cluster.program = release::old_program(Path::new(PROGRAM));
         (1..=started).for_each(|node| cluster.start_node(node));
-        wait_for("a write", || {
-            ask(cluster.client(1), &["SET", "old", "1"])
-                .is_ok_and(|it| it == Reply::Text("OK".into()))
-        });
+        let mut client = ClusterClient::new(&cluster.layout.clients[..2]);
+        client.set("old", "1");
         (3..=started).for_each(|node| cluster.process(node).terminate());
 
         cluster.program = PROGRAM.into();
         for node in 1..=2 {
             cluster.process(node).terminate();
             cluster.start_node(node);
-            wait_for("the old value", || {
-                ask(cluster.client(node), &["EXISTS", "old"])
-                    .is_ok_and(|it| it == Reply::Integer(1))
-            });
+            assert_eq!(client.retry(&["EXISTS", "old"]), Reply::Integer(1));
         }
         (1..=2).for_each(|node| assert_takes_every_write(&cluster, node));
     }

@@ -13,6 +13,8 @@ use super::{AskError, BACKOFF, Cluster, Remote, decode, parse_me, words};
 
 /// How long a running node may take to connect to its peers and to publish its address.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that publishes its address connects to its peers again, and misses them for a moment.
+const RECONNECTION_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Remote {
@@ -50,7 +52,7 @@ impl Cluster {
     /// Returns whether the node has another address now. Waits for one while the node is connected
     /// to its peers, or they have only just started.
     fn await_new_address(&mut self, node: NodeId) -> Result<bool, AskError> {
-        let old = self.remote(node)?.addr;
+        let (old, mut seen_at) = (self.remote(node)?.addr, Duration::ZERO);
         loop {
             let Some((at, identity, table)) = self.ask_any_node() else { return Ok(false) };
             let records = decode(&AdminStep::nodes(), table).unwrap_or_default();
@@ -64,7 +66,10 @@ impl Cluster {
             let running = words(&identity).get("running").copied().unwrap_or_default();
             let is_running = running.split(',').any(|id| id.parse() == Ok(node.0));
             let waited = self.waited.entry(node).or_default();
-            if !is_running || *waited >= PUBLICATION_TIMEOUT {
+            if is_running {
+                seen_at = *waited;
+            }
+            if *waited >= PUBLICATION_TIMEOUT.min(seen_at + RECONNECTION_TIMEOUT) {
                 return Ok(false);
             }
             *waited += POLL_INTERVAL;
