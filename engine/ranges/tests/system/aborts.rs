@@ -44,15 +44,15 @@ fn recurse(depth: u64) -> u64 {
 fn leak(mut step: impl FnMut()) -> ! {
     let limit = Some(memory_bytes(process::id(), "VmData:") + HEADROOM_BYTES);
     setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit }).unwrap();
-    let mut taken = Vec::new();
-    for count in 0.. {
+    let (mut taken, mut count) = (Vec::new(), 0);
+    loop {
+        count += 1;
         step();
         thread::sleep(Duration::from_millis(10));
         if (40..115).contains(&count) || count > 400 {
             taken.push(black_box(vec![1_u8; HEADROOM_BYTES as usize / 100]));
         }
     }
-    unreachable!("the memory is limited");
 }
 
 impl Service for Fatal {
