@@ -119,6 +119,7 @@ pub trait DiskStateMachine: 'static {
     ///
     /// Unless it `may_block`, **this runs on the shard's thread**, under the rules of
     /// [`read_immediately`](Self::read_immediately). Return `None` to be called again on the pool.
+    /// There, `None` fails the first write.
     fn evaluator(&mut self, may_block: bool) -> MachineResult<Option<Evaluator>> {
         let _ = may_block;
         Err("an evaluated write needs `DiskStateMachine::evaluator`; implement it".into())

@@ -52,7 +52,7 @@ pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
 
 /// Fails the request of `call`. The other requests of its batch are sent again.
 fn expired_reply(call: &Call) -> Vec<u8> {
-    let error = StepError { position: call.position, fault: call.offence.fault(&call.key) };
+    let error = StepError { position: call.position, fault: call.violation.fault(&call.key) };
     let earlier = std::iter::repeat_with(|| Response::Moved).take(call.request);
     let responses = earlier.chain([Response::Finished(Err(error))]).collect();
     wire::encode(&BatchReply::Served { responses, bounds: None })

@@ -2,7 +2,7 @@
 //!
 //! Rust aborts after a stack overflow and after a failed allocation. The call is in no log, so each
 //! new leader would repeat it and abort too. A signal handler therefore holds the thread for a few
-//! seconds, in which the others [convict](super::supervisor) the call and log its failure. The
+//! seconds, in which the others [block](super::supervisor) the call and log its failure. The
 //! thread may have a lock that they need, so the handler also stores the call for the next start.
 //!
 //! A stack overflow is held at its `SIGSEGV`. The standard library's handler of that aborts with a

@@ -1,6 +1,6 @@
 //! The running calls of a replica's service, and the snapshots that it holds.
 //!
-//! A thread cannot be interrupted. So a call that commits an [offence](Offence) *expires* with its
+//! A thread cannot be interrupted. So a call that has a [violation](Violation) *expires* with its
 //! batch, whose next use of the database fails. Another thread answers a batch of reads, and a new
 //! evaluator repeats an evaluation.
 
@@ -13,7 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::aborts::CallState;
-use super::supervisor::{Offence, Supervisor};
+use super::supervisor::{Supervisor, Violation};
 use crate::storage::{Pairs, Snapshot};
 use crate::sync::lock;
 
@@ -70,7 +70,7 @@ pub(crate) struct Call {
     pub(crate) started: CoarseTime,
     digest: u64,
     /// The reason that it has expired, if it has.
-    pub(crate) offence: Offence,
+    pub(crate) violation: Violation,
     /// The time of the last attempt to expire its batch, and the value of `storage_steps` then.
     last_attempt: Option<(CoarseTime, u64)>,
     /// The memory of the process at the first attempt.
@@ -159,14 +159,14 @@ impl Activity {
         }
     }
 
-    /// Expires the batch that runs `query` if its current call has an offence, and returns that.
+    /// Expires the batch that runs `query` if its current call has a violation, and returns that.
     pub(crate) fn expire_reads(&self, query: &[u8], supervisor: &Supervisor) -> Option<Call> {
-        self.find(Kind::Reads(query.as_ptr().addr()))?.expire(supervisor, Call::offence)
+        self.find(Kind::Reads(query.as_ptr().addr()))?.expire(supervisor, Call::violation)
     }
 
     /// Likewise expires the evaluation, and returns whether it has.
     pub(crate) fn expire_evaluation(&self, supervisor: &Supervisor) -> bool {
-        self.find(Kind::Evaluation).and_then(|it| it.expire(supervisor, Call::offence)).is_some()
+        self.find(Kind::Evaluation).and_then(|it| it.expire(supervisor, Call::violation)).is_some()
     }
 
     fn find(&self, kind: Kind) -> Option<Arc<Running>> {
@@ -229,14 +229,14 @@ impl RunningGuard<'_> {
         position: usize,
         key: &[u8],
         input: &[u8],
-    ) -> Result<(), Offence> {
+    ) -> Result<(), Violation> {
         if let Some(supervisor) = self.supervisor {
             let digest = xxh3_64_with_seed(input, xxh3_64(key));
             let is_over = self.running.is_expired() || self.is_request_late(supervisor);
-            let offence = is_over.then_some(Offence::Time);
-            if let Some(offence) = offence.or_else(|| supervisor.offence_of(digest, key)) {
+            let violation = is_over.then_some(Violation::Time);
+            if let Some(violation) = violation.or_else(|| supervisor.violation_of(digest, key)) {
                 self.has_refused_call.store(true, Relaxed);
-                return Err(offence);
+                return Err(violation);
             }
             self.running.state.digest.store(digest, Relaxed);
             self.calls.store(self.calls.load(Relaxed) + 1, Relaxed);
@@ -289,7 +289,7 @@ impl RunningGuard<'_> {
         if age >= Duration::from_nanos(self.checked_nanos.load(Relaxed)) + MEMORY_CHECK_INTERVAL {
             self.checked_nanos.store(age.as_nanos() as u64, Relaxed);
             self.running.expire(supervisor, |call, _, supervisor| {
-                supervisor.has_taken_half(&mut call.seen_bytes).then_some(Offence::Memory)
+                supervisor.has_taken_half(&mut call.seen_bytes).then_some(Violation::Memory)
             });
         }
     }
@@ -317,28 +317,28 @@ impl Running {
         self.state.is_expired.load(Relaxed)
     }
 
-    /// Expires the batch if `examine` finds an offence of its current call, and returns that call.
+    /// Expires the batch if `examine` finds a violation of its current call, and returns that call.
     fn expire(
         &self,
         supervisor: &Supervisor,
-        examine: fn(&mut Call, &Self, &Supervisor) -> Option<Offence>,
+        examine: fn(&mut Call, &Self, &Supervisor) -> Option<Violation>,
     ) -> Option<Call> {
         let call = {
             let mut call = lock(&self.call);
             let call = call.as_mut().filter(|_| !self.is_expired())?;
-            call.offence = examine(call, self, supervisor)?;
+            call.violation = examine(call, self, supervisor)?;
             self.state.is_expired.store(true, Relaxed);
             call.clone()
         };
-        supervisor.convict(&self.state, call.digest, call.offence, self.kind == Kind::Evaluation);
-        tracing::error!("{}", call.offence.describe(&call.key));
+        supervisor.block(&self.state, call.digest, call.violation, self.kind == Kind::Evaluation);
+        tracing::error!("{}", call.violation.describe(&call.key));
         Some(call)
     }
 }
 
 impl Call {
-    /// Returns its offence. One that may be waiting for the database is left to the next attempt.
-    fn offence(&mut self, running: &Running, supervisor: &Supervisor) -> Option<Offence> {
+    /// Returns its violation. One that may be waiting for the database is left to the next attempt.
+    fn violation(&mut self, running: &Running, supervisor: &Supervisor) -> Option<Violation> {
         let (now, steps) = (CoarseTime::now(), running.storage_steps.load(Relaxed));
         let last = self.last_attempt.replace((now, steps));
         let is_working = steps.is_multiple_of(2) || last.is_some_and(|(_, seen)| seen != steps);
@@ -349,14 +349,14 @@ impl Call {
             running.request_nanos.fetch_add(time.as_nanos() as u64, Relaxed);
         }
         let is_late = is_working && now.since(self.started) >= supervisor.call_limit();
-        // After such a pause, an innocent command ends before the next attempt.
+        // After such a pause, a healthy command ends before the next attempt.
         let is_confirmed = std::mem::replace(&mut self.was_late, is_late) || !is_evaluation;
         if running.state.is_aborting.load(Relaxed) {
-            Some(Offence::Abort)
+            Some(Violation::Abort)
         } else if is_working && supervisor.has_taken_half(&mut self.seen_bytes) {
-            Some(Offence::Memory)
+            Some(Violation::Memory)
         } else {
-            (is_late && is_confirmed).then_some(Offence::Time)
+            (is_late && is_confirmed).then_some(Violation::Time)
         }
     }
 }
