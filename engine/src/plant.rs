@@ -121,6 +121,10 @@ pub enum Plant {
     OutdatedResultLogged,
     /// A leader proposes the later results of an evaluation after it has refused one.
     ResultsOutliveRefusal,
+    /// A leader replies with the result of an evaluation before that is committed.
+    ReplyBeforeCommit,
+    /// A leader evaluates writes although a node runs the last release.
+    EvaluatesBesideOldPeers,
 }
 
 impl Plant {

@@ -85,7 +85,11 @@ async fn operate(world: World<Lists>, retention: Duration, has_leases: bool) {
     clients.change_cold_keys(Command::Load).await;
     clients.start();
     await_ranges(&world, |count| count >= LOADED_RANGES).await;
-    pause().await;
+    // Each start has a service with another effect.
+    for node in 1..=3 {
+        world.restart_node(node);
+        pause().await;
+    }
     world.add_node();
     world.add_node();
     pause().await;

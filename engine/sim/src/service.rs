@@ -57,6 +57,7 @@ use crate::{NANOS_PER_MS, Nanos, Scenario};
 pub(crate) const INVARIANTS: &[&str] = &[
     "Equal Replicas: The replicas of a range have equal digests at equal indexes.",
     "Results In Place: Each write set directly follows the entries that it was computed on.",
+    "Old Peers Get Commands: No write set is logged while a node runs the last release.",
     "One Owner: No two ranges have the same key, and after healing every key has a range. In a \
      node's database, each row belongs to exactly one replica or part.",
     "Damage Is Contained: No merge of three voters takes a wrong row to another node.",

@@ -55,6 +55,8 @@ use self::read::Reader;
 use self::receipts::Expiry;
 use self::reservations::Reservations;
 pub use self::store::Store;
+#[cfg(feature = "planted-bugs")]
+pub use self::write_set::reply_of_write_set;
 use crate::bounds::Bounds;
 use crate::keys::{Layout, Space};
 use crate::limits::BACKLOG_BYTES_MAX;

@@ -327,9 +327,15 @@ impl Store {
     /// Has the next commit store that the logs have write sets.
     #[inline]
     pub(super) fn note_write_set(&self) {
-        if self.0.entry_format.load(Relaxed) < WRITE_SET_FORMAT {
+        if !self.has_write_sets() {
             self.0.entry_format.store(WRITE_SET_FORMAT, Relaxed);
         }
+    }
+
+    /// Returns whether a replica has applied a write set, which release 0.1.4 could not.
+    #[must_use]
+    pub fn has_write_sets(&self) -> bool {
+        self.0.entry_format.load(Relaxed) >= WRITE_SET_FORMAT
     }
 
     /// The record has the entry format, so that a release that lacks it does not start. Call this

@@ -276,3 +276,15 @@ impl WrittenKeys {
         Some(&self.key)
     }
 }
+
+/// Returns the reply in an entry with a whole write set, for a planted bug that sends it early.
+#[cfg(feature = "planted-bugs")]
+#[must_use]
+pub fn reply_of_write_set(entry: &[u8]) -> Option<&[u8]> {
+    let (_, mut rest) = Class::of(entry).filter(|(class, _)| class.format == WRITE_SET_FORMAT)?;
+    let Entry::WriteSet { hash: None, .. } = wire::take(&mut rest)? else { return None };
+    let (header, inline_reply) = take_start(&mut rest)?;
+    let Some((position, bytes)) = header.reply_in_item else { return Some(inline_reply) };
+    let value = std::iter::from_fn(|| Change::take(&mut rest)).nth(position)?.value;
+    value.get(value.len().checked_sub(bytes)?..)
+}

@@ -165,6 +165,8 @@ pub(super) fn engine(plant: engine::plant::Plant) -> Search {
     use engine::plant::Plant as P;
     match plant {
         P::EvaluationOvertakesEntries => RANGES,
+        P::ReplyBeforeCommit => RANGES.violates("Workload"),
+        P::EvaluatesBesideOldPeers => DAMAGE.violates("Old Peers Get Commands"),
         P::OutdatedResultLogged | P::ResultsOutliveRefusal => RANGES.violates("Results In Place"),
         P::ParticipantTimesOut => TRANSACTIONS.violates("Complete Keyspace"),
         P::AbortAfterCommit => TRANSACTIONS.violates("Strict Serializability"),

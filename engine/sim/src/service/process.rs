@@ -361,6 +361,8 @@ impl Cluster {
             process.agent.outcome(ticket, outcome);
             process.agent_due_ms = 0;
         } else {
+            #[cfg(feature = "scenarios")]
+            let outcome = outcome.map(unpack_early_reply);
             process.router.outcome(ticket, outcome);
         }
         self.poll_service_soon(node);
@@ -375,4 +377,13 @@ impl Cluster {
         self.note(format!("FAULT node {} merges group {group}", node + 1));
         self.poll_service_soon(node);
     }
+}
+
+/// With its planted bug, the engine replies with a whole write set.
+#[cfg(feature = "scenarios")]
+fn unpack_early_reply(reply: engine::Bytes) -> engine::Bytes {
+    let is_planted =
+        engine::internal::plant_switch::is_enabled(&engine::plant::Plant::ReplyBeforeCommit);
+    let unpacked = ranges::plant::reply_of_write_set(&reply).filter(|_| is_planted);
+    unpacked.map(engine::Bytes::copy_from_slice).unwrap_or(reply)
 }

@@ -142,6 +142,11 @@ impl Replica {
     }
 
     fn observe(&self, machine: &mut Machine) -> MachineResult {
+        let Settings { upgrading_nodes, nodes, spare_nodes, .. } = self.shared.settings;
+        if upgrading_nodes >= nodes + spare_nodes && self.shared.store.has_write_sets() {
+            let what = format!("Old Peers Get Commands: group {} has a write set", self.group);
+            self.shared.ledger.borrow_mut().add(Change::Violation(what));
+        }
         if self.shared.is_victim {
             let mut ledger = self.shared.ledger.borrow_mut();
             ledger.observe_victim(self.group, machine);

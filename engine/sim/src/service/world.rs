@@ -125,6 +125,12 @@ impl<S: Service> World<S> {
         self.runtime.cluster().merge_any_range();
     }
 
+    /// Kills a node, which restarts by itself.
+    #[cfg(feature = "scenarios")]
+    pub(crate) fn restart_node(&self, node: u64) {
+        self.runtime.cluster().kill(node as usize - 1, false);
+    }
+
     /// Returns whether faults are still being injected.
     #[must_use]
     pub fn has_faults(&self) -> bool {

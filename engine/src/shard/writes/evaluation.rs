@@ -230,6 +230,12 @@ impl<S: Storage> Shard<S> {
             return self.route(group, op, reply_to, Some(until), io);
         };
         let Some((op, to)) = self.deferred.pass(group, op, reply_to) else { return };
+        if Plant::ReplyBeforeCommit.is_enabled()
+            && replacement.parts.is_empty()
+            && let ReplyTo::Forwarded(to) = to
+        {
+            self.reply(ReplyTo::Forwarded(to), Ok(replacement.entry.clone()), io);
+        }
         match replacement.parts.is_empty() {
             true => self.submit(group, op, Some(replacement.entry), to, Some(until), io),
             false => self.stage_replacement(group, replacement, (op, to), io),

@@ -7,6 +7,7 @@ use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::api::state_machine::Admission;
+use crate::plant::Plant;
 use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
@@ -48,7 +49,9 @@ impl<S: Storage> Shard<S> {
         else {
             return self.reject_after_panic(group, to, io);
         };
-        if evaluates && !(self.ctx.is_on_disk && self.ctx.view.has_old_peers()) {
+        let has_old_peers =
+            || self.ctx.view.has_old_peers() && !Plant::EvaluatesBesideOldPeers.is_enabled();
+        if evaluates && !(self.ctx.is_on_disk && has_old_peers()) {
             return self.await_evaluation(group, op, to, until, io);
         }
         if may_wait {
