@@ -59,7 +59,7 @@ fn flip_any_bit(database: &Path, rng: &mut Rng) -> Option<PathBuf> {
 }
 
 /// Flips a random bit in the stored values of up to `count` random keys of a range. Returns the
-/// tables. The neighbours of those keys are in the same table and range, so no other range suffers.
+/// tables. A bad block loses all keys between its neighbours, so those must be in the same range.
 fn flip_values(
     database: &Path,
     (bulk, range): (&Bulk, &RangeStatus),
@@ -80,10 +80,15 @@ fn flip_values(
     let (files, mut flipped) =
         (Vec::from_iter(tables(database).into_iter().filter_map(read)), Vec::new());
     for _ in 0..count.min(numbers.len() as u64) {
-        let value = bulk.value(numbers.swap_remove(rng.below(numbers.len() as u64) as usize));
+        let number = numbers.swap_remove(rng.below(numbers.len() as u64) as usize);
         for (file, bytes, table) in &files {
             // The value may still be in memory, or be compressed by chance.
-            if let Some(at) = memchr::memmem::find(bytes, value) {
+            let Some(at) = memchr::memmem::find(bytes, bulk.value(number)) else { continue };
+            // A compaction may have moved it to another level than the rest of its batch.
+            let span = 3 * bulk::VALUE_BYTES as usize;
+            let near = &bytes[at.saturating_sub(span)..bytes.len().min(at + span)];
+            let is_near = |number| memchr::memmem::find(near, bulk.value(number)).is_some();
+            if is_near(number - 1) && is_near(number + 1) {
                 flip(file, 8 * at as u64 + rng.below(8 * bulk::VALUE_BYTES));
                 flipped.push(table.clone());
             }
