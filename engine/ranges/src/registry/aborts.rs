@@ -153,6 +153,9 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_
     // SAFETY: The action has come from the kernel, and its flags tell the handler's signature. A
     // raised signal is blocked until this handler returns, and is then delivered to that action.
     unsafe {
+        if earlier.sa_flags & libc::SA_RESETHAND != 0 {
+            libc::signal(signal, libc::SIG_DFL);
+        }
         match earlier.sa_sigaction {
             libc::SIG_DFL | libc::SIG_IGN => {
                 libc::sigaction(signal, earlier, ptr::null_mut());
