@@ -46,10 +46,11 @@ pub enum Failure {
     /// A key, value, request or reply exceeds its limit.
     #[error("{0}")]
     TooLarge(String),
-    /// A node runs a [version](crate::Service::VERSION) that lacks this command or query.
+    /// A node runs a build of the service that lacks this command or query.
     #[error("{0}")]
     TooNew(String),
-    /// A request ID is malformed, has a time in the future, or was first used with other keys.
+    /// A request ID is malformed, has a time in the future, or was first used with other keys or
+    /// commands.
     #[error("invalid request ID: {0}")]
     InvalidId(String),
     /// This node has too many requests in flight.

@@ -6,8 +6,12 @@ use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::Failure;
+
+/// Release 0.1.4 refuses an ID with this time. The highest may be the result of an overflow.
+const NO_TIME: u64 = u64::MAX - 1;
 
 /// Identifies a write that its caller may repeat, on any node. See
 /// [`Client::write_with_id`](crate::Client::write_with_id).
@@ -33,8 +37,16 @@ impl RequestId {
         Self { unix_ms: unix_ms(), unique: [random(), random()] }
     }
 
-    pub(crate) fn unix_ms(self) -> u64 {
-        self.unix_ms
+    /// Creates an ID from a caller's unique text, such as a UUID. It has no time, so it never fails
+    /// with [`Failure::Expired`]: **a repetition after the retention is applied again.**
+    #[must_use]
+    pub fn from_key(key: impl AsRef<[u8]>) -> Self {
+        Self::new(NO_TIME, xxh3_128(key.as_ref()))
+    }
+
+    /// Returns the time of the first attempt, if it has one.
+    pub(crate) fn unix_ms(self) -> Option<u64> {
+        Some(self.unix_ms).filter(|ms| *ms != NO_TIME)
     }
 
     pub(crate) fn unique_bytes(self) -> [u8; 16] {

@@ -3,11 +3,11 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{decode, encode, encode_into};
+use crate::codec::{Encoding, convert, decode, encode, encode_into};
 use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
 use crate::rows::Rows;
 use crate::sync::catch_panic;
-use crate::wire::Fault;
+use crate::wire::{Failed, Fault};
 
 /// The logic of a key: commands change its [`Rows`], and queries read them.
 ///
@@ -16,9 +16,8 @@ use crate::wire::Fault;
 /// run more than once for a request, of which one run counts, so they **must have no outside
 /// effects**. They run on a thread pool. A panic or an endless loop fails only its request.
 ///
-/// The four types are encoded with postcard, which stores neither names nor types. Add variants at
-/// the end of an enum, and change nothing else. A recursive type may be nested up to
-/// [`DEPTH_MAX`](crate::DEPTH_MAX) levels.
+/// The four types are encoded with the names of their fields and variants, so they may change as
+/// types in JSON may. A recursive type may be nested up to [`DEPTH_MAX`](crate::DEPTH_MAX) levels.
 pub trait Service: Send + Sync + 'static {
     /// A change of one key.
     type Command: Serialize + DeserializeOwned;
@@ -31,6 +30,15 @@ pub trait Service: Send + Sync + 'static {
 
     /// The highest version of the commands and queries in this program. At most 254.
     const VERSION: u8 = 0;
+
+    /// Returns the name by which nodes refuse the clients and the backups of other services. The
+    /// default is the name of the type, without its module and its parameters. If you rename the
+    /// type, return the old name.
+    #[must_use]
+    fn name() -> &'static str {
+        let path = std::any::type_name::<Self>().split('<').next().unwrap_or_default();
+        path.rsplit("::").next().unwrap_or_default()
+    }
 
     /// Applies a command to the rows of `key`.
     ///
@@ -55,7 +63,8 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Reply, Self::Error>;
 
     /// Returns the [version](Self::VERSION) that introduced a command. It fails with
-    /// [`TooNew`](crate::Failure::TooNew) until all nodes have that version.
+    /// [`TooNew`](crate::Failure::TooNew) until all nodes have that version. Without one, it fails
+    /// only where a node lacks its variant.
     fn command_version(command: &Self::Command) -> u8 {
         let _ = command;
         0
@@ -100,6 +109,12 @@ pub(crate) trait EncodedService: Send + Sync {
 
     fn frees_space(&self, command: &[u8]) -> bool;
 
+    /// Returns a command in another encoding, unless it does not decode.
+    fn convert_command(&self, command: &[u8], encoding: Encoding) -> Option<Vec<u8>>;
+
+    /// Converts a failed command with its error. Returns whether it could.
+    fn convert_failed(&self, failed: &mut Failed, encoding: Encoding) -> bool;
+
     fn run_command(
         &self,
         key: &[u8],
@@ -134,6 +149,14 @@ impl<S: Service> EncodedService for S {
         catch_panic(frees).unwrap_or(false)
     }
 
+    fn convert_command(&self, command: &[u8], encoding: Encoding) -> Option<Vec<u8>> {
+        catch_panic(|| convert::<S::Command>(command, encoding)).ok()?
+    }
+
+    fn convert_failed(&self, failed: &mut Failed, encoding: Encoding) -> bool {
+        convert_failed::<S>(failed, encoding)
+    }
+
     fn run_command(
         &self,
         key: &[u8],
@@ -141,9 +164,10 @@ impl<S: Service> EncodedService for S {
         rows: &mut Rows<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<(), Fault> {
+        let encoding = Encoding::of(command, rows.depth_max());
         let command = decode("command", command, FORMAT_1_DEPTH_MAX)?;
-        rows.set_command_type::<S::Command>();
-        encode_result(self.apply(key, command, rows), rows.depth_max(), reply)
+        rows.begin_command::<S::Command>(encoding);
+        encode_result(self.apply(key, command, rows), encoding, reply)
     }
 
     fn run_query(
@@ -154,24 +178,38 @@ impl<S: Service> EncodedService for S {
         rows: &Rows<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<bool, Fault> {
+        let encoding = Encoding::of(query, rows.depth_max());
         let query = decode("query", query, FORMAT_1_DEPTH_MAX)?;
         if only_if_quick && !S::is_quick(&query) {
             return Ok(false);
         }
-        encode_result(self.read(key, query, rows), rows.depth_max(), reply).map(|()| true)
+        encode_result(self.read(key, query, rows), encoding, reply).map(|()| true)
     }
 }
 
+/// See [`EncodedService::convert_failed`].
+pub(crate) fn convert_failed<S: Service>(failed: &mut Failed, encoding: Encoding) -> bool {
+    let converted = catch_panic(|| {
+        let fault = match &failed.fault {
+            Fault::Rejected(error) => Fault::Rejected(convert::<S::Error>(error, encoding)?.into()),
+            fault => fault.clone(),
+        };
+        Some((convert::<S::Command>(&failed.command, encoding)?.into(), fault))
+    });
+    converted.ok().flatten().map(|it| (failed.command, failed.fault) = it).is_some()
+}
+
+/// A reply has the encoding of its command or query, which its caller can read.
 #[inline]
 fn encode_result(
     result: Result<impl Serialize, impl Serialize>,
-    depth_max: usize,
+    encoding: Encoding,
     out: &mut Vec<u8>,
 ) -> Result<(), Fault> {
     match result {
-        Ok(reply) => Ok(encode_into("reply", &reply, depth_max, out)?),
+        Ok(reply) => Ok(encode_into("reply", &reply, encoding, out)?),
         Err(error) => {
-            let error = encode("error", &error, depth_max)?;
+            let error = encode("error", &error, encoding)?;
             check_size("the service's error", error.len(), REQUEST_BYTES_MAX)
                 .map_err(Fault::TooLarge)?;
             Err(Fault::Rejected(error.into()))

@@ -195,6 +195,7 @@ impl Cluster {
         plan.pause_ms = plan.pause_ms.max(1500);
         plan.segment_bytes = 4 * settings.entry_bytes.next_power_of_two() as u64;
         plan.snapshot_log_bytes = [2000, 8000, 100_000][rng.index(3)];
+        inboxes.iter().take(upgrading_nodes).for_each(|inbox| inbox.set_has_old_peers(true));
         let host = ServiceHost {
             databases: inboxes.iter().map(|_| Database::default()).collect(),
             inboxes,

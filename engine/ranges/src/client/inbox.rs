@@ -1,7 +1,7 @@
 //! The queue from the threads of callers to one router.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
 use std::time::Duration;
@@ -33,6 +33,8 @@ pub(super) struct Queue {
     state: Mutex<State>,
     in_flight_bytes: AtomicU64,
     counters: Arc<Counters>,
+    /// For a client without a node of its own.
+    has_old_peers: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +74,11 @@ impl Queue {
         };
         caller.reply(Err(failure.into()));
         receiver
+    }
+
+    #[inline]
+    pub(super) fn has_old_peers(&self) -> bool {
+        self.has_old_peers.load(Relaxed)
     }
 
     pub(super) fn counters(&self) -> &Arc<Counters> {
@@ -156,6 +163,11 @@ pub struct Inbox(Arc<Queue>);
 impl Inbox {
     pub(super) fn queue(&self) -> Arc<Queue> {
         Arc::clone(&self.0)
+    }
+
+    /// Has the client encode its later requests for release 0.1.4, or no longer.
+    pub fn set_has_old_peers(&self, has_old_peers: bool) {
+        self.0.has_old_peers.store(has_old_peers, Relaxed);
     }
 
     /// Returns whether no operation is waiting.

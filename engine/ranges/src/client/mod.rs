@@ -16,7 +16,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use engine::{Engine, TaskError};
+use engine::{Engine, NodeView, TaskError};
 use serde::Serialize;
 
 use self::backlog::ReplyBacklog;
@@ -33,7 +33,7 @@ use self::task::{RouterTask, own_shard};
 pub use self::transaction::Transaction;
 pub use self::watch::Watch;
 use crate::bounds::{KeyRange, copy};
-use crate::codec::{decode, encode, encode_into};
+use crate::codec::{Encoding, decode, encode, encode_into};
 use crate::counters::COUNTERS;
 use crate::error::Failure;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
@@ -51,16 +51,28 @@ pub(crate) type Encoded = Result<(Operation, usize), Failure>;
 pub(crate) type Presence = Weak<dyn Send + Sync>;
 
 /// The encoded input of most requests fits into this.
-const INPUT_CAPACITY: usize = 160;
+const INPUT_CAPACITY: usize = 176;
 
 /// The routers of a node.
 struct Routers {
     /// One for each shard.
     queues: Vec<Arc<Queue>>,
     registry: Arc<Registry>,
+    /// `None` for a remote client.
+    view: Option<Arc<NodeView>>,
 }
 
 impl Routers {
+    /// Returns an encoding that all nodes can read.
+    #[inline]
+    fn encoding(&self) -> Encoding {
+        let has_old_peers = match &self.view {
+            Some(view) => view.has_old_peers(),
+            None => self.queues[0].has_old_peers(),
+        };
+        if has_old_peers { Encoding::POSITIONAL } else { Encoding::Named }
+    }
+
     /// A shard uses its own router. Any other thread uses that of the shard which has the range, so
     /// that its request reaches the range without another change of thread.
     #[inline]
@@ -92,14 +104,16 @@ pub struct Client<S> {
 impl<S: Service> Client<S> {
     /// Applies a command to a key.
     pub fn write(&self, key: impl AsRef<[u8]>, command: S::Command) -> Pending<S::Reply, S::Error> {
-        let class = Self::class_of_command(&command);
-        self.submit(Self::encode_single(key.as_ref(), true, &command, class), one_reply)
+        let operation = self.encode_single(key.as_ref(), true, &command, Self::class_of_command);
+        self.submit(operation, one_reply)
     }
 
     /// Runs a query on a key.
     pub fn read(&self, key: impl AsRef<[u8]>, query: S::Query) -> Pending<S::Reply, S::Error> {
-        let class = Self::class_of_query(&query);
-        self.submit(Self::encode_single(key.as_ref(), false, &query, class), one_reply)
+        self.submit(
+            self.encode_single(key.as_ref(), false, &query, Self::class_of_query),
+            one_reply,
+        )
     }
 
     /// Applies commands to keys of any ranges atomically: if one fails, none is applied. The
@@ -108,7 +122,7 @@ impl<S: Service> Client<S> {
         &self,
         commands: impl IntoIterator<Item = (K, S::Command)>,
     ) -> Pending<Vec<S::Reply>, S::Error> {
-        self.submit(Self::commands(None, commands), all_replies)
+        self.submit(self.commands(None, commands), all_replies)
     }
 
     /// Runs queries on keys of any ranges at one instant. The replies have their order.
@@ -116,28 +130,29 @@ impl<S: Service> Client<S> {
         &self,
         queries: impl IntoIterator<Item = (K, S::Query)>,
     ) -> Pending<Vec<S::Reply>, S::Error> {
-        self.submit(Self::queries(queries), all_replies)
+        self.submit(self.queries(queries), all_replies)
     }
 
     /// Like [`Client::write`], for a caller that may repeat the request on any node. Of all calls
-    /// with this ID and key, one is applied or rejected, and the others get its result.
+    /// with this ID and key, one is applied or rejected, and the others get its result. A call with
+    /// another command fails with [`Failure::InvalidId`].
     pub fn write_with_id(
         &self,
         id: RequestId,
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Pending<S::Reply, S::Error> {
-        self.submit(Self::commands(Some(id), [(key, command)]), one_reply)
+        self.submit(self.commands(Some(id), [(key, command)]), one_reply)
     }
 
     /// Like [`Client::write_many`], under an ID as for [`Client::write_with_id`]. A repetition must
-    /// have the same keys.
+    /// have the same keys and commands.
     pub fn write_many_with_id<K: AsRef<[u8]>>(
         &self,
         id: RequestId,
         commands: impl IntoIterator<Item = (K, S::Command)>,
     ) -> Pending<Vec<S::Reply>, S::Error> {
-        self.submit(Self::commands(Some(id), commands), all_replies)
+        self.submit(self.commands(Some(id), commands), all_replies)
     }
 
     /// Runs a query on the first keys of `range` that have rows: `limit` of them, or about 4 MiB.
@@ -150,7 +165,7 @@ impl<S: Service> Client<S> {
         query: S::Query,
         limit: usize,
     ) -> Pending<Page<S::Reply>, S::Error> {
-        let operation = Self::encode_scan(range.into(), &query, limit).map(|scan| {
+        let operation = self.encode_scan(range.into(), &query, limit).map(|scan| {
             let bytes = scan.query.len();
             (Operation::Scan(Box::new(scan)), bytes)
         });
@@ -206,7 +221,8 @@ impl<S: Service> Client<S> {
                 RouterTask::new(&shard, inbox, registry, retention)
             })?;
         }
-        let routers = Arc::new(Routers { queues, registry: Arc::clone(registry) });
+        let (registry, view) = (Arc::clone(registry), Some(engine.view()));
+        let routers = Arc::new(Routers { queues, registry, view });
         Ok(Self { routers, timeout, role: Role::Operator, backlog: None, service: PhantomData })
     }
 
@@ -215,7 +231,8 @@ impl<S: Service> Client<S> {
     #[must_use]
     pub fn detached(timeout: Duration) -> (Self, Inbox) {
         let inbox = Inbox::default();
-        let routers = Arc::new(Routers { queues: vec![inbox.queue()], registry: Arc::default() });
+        let routers =
+            Arc::new(Routers { queues: vec![inbox.queue()], registry: Arc::default(), view: None });
         (
             Self { routers, timeout, role: Role::Operator, backlog: None, service: PhantomData },
             inbox,
@@ -255,46 +272,52 @@ impl<S: Service> Client<S> {
 
     /// Returns the class of a command or a query that another process has encoded.
     pub(crate) fn classify(kind: StepKind, input: &[u8]) -> Result<Class, Failure> {
+        let encoding = Encoding::of(input, DEPTH_MAX);
         let classify = || match kind.is_command() {
-            true => decode("command", input, DEPTH_MAX).map(|it| Self::class_of_command(&it)),
-            false => decode("query", input, DEPTH_MAX).map(|it| Self::class_of_query(&it)),
+            true => {
+                decode("command", input, DEPTH_MAX).map(|it| Self::class_of_command(&it, encoding))
+            }
+            false => {
+                decode("query", input, DEPTH_MAX).map(|it| Self::class_of_query(&it, encoding))
+            }
         };
-        let class = catch_panic(classify).map_err(Failure::Panicked)?;
-        Self::supported(class.map_err(|error| error.at("is the client newer than the node?"))?)
+        Self::supported(catch_panic(classify).map_err(Failure::Panicked)??)
     }
 
     fn commands<K: AsRef<[u8]>>(
+        &self,
         id: Option<RequestId>,
         commands: impl IntoIterator<Item = (K, S::Command)>,
     ) -> Encoded {
-        Self::encode_steps(StepKind::Command, id, commands, Self::class_of_command)
+        self.encode_steps(StepKind::Command, id, commands, Self::class_of_command)
     }
 
-    fn class_of_command(command: &S::Command) -> Class {
-        let (version, may_use_reserve) = (S::command_version(command), S::frees_space(command));
-        Class { version, may_use_reserve, ..Class::INTERNAL }
+    fn class_of_command(command: &S::Command, encoding: Encoding) -> Class {
+        Class::of_input(encoding, S::command_version(command), S::frees_space(command))
     }
 
-    fn queries<K: AsRef<[u8]>>(queries: impl IntoIterator<Item = (K, S::Query)>) -> Encoded {
-        Self::encode_steps(StepKind::Query, None, queries, Self::class_of_query)
+    fn queries<K: AsRef<[u8]>>(&self, queries: impl IntoIterator<Item = (K, S::Query)>) -> Encoded {
+        self.encode_steps(StepKind::Query, None, queries, Self::class_of_query)
     }
 
-    fn class_of_query(query: &S::Query) -> Class {
-        Class { version: S::query_version(query), ..Class::INTERNAL }
+    fn class_of_query(query: &S::Query, encoding: Encoding) -> Class {
+        Class::of_input(encoding, S::query_version(query), true)
     }
 
     #[inline]
-    fn encode_single(
+    fn encode_single<I: Serialize>(
+        &self,
         key: &[u8],
         is_command: bool,
-        input: &impl Serialize,
-        class: Class,
+        input: &I,
+        class_of: impl Fn(&I, Encoding) -> Class,
     ) -> Encoded {
-        let class = Self::supported(class)?;
+        let encoding = self.routers.encoding();
+        let class = Self::supported(class_of(input, encoding))?;
         check_size("a key", key.len(), KEY_BYTES_MAX).map_err(Failure::TooLarge)?;
         let mut encoded = Vec::with_capacity(key.len() + INPUT_CAPACITY);
         encoded.extend_from_slice(key);
-        encode_into("request", input, DEPTH_MAX, &mut encoded)?;
+        encode_into("request", input, encoding, &mut encoded)?;
         let bytes = encoded.len();
         check_size("the request", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
         Ok((
@@ -304,20 +327,22 @@ impl<S: Service> Client<S> {
     }
 
     fn encode_steps<K: AsRef<[u8]>, I: Serialize>(
+        &self,
         kind: StepKind,
         id: Option<RequestId>,
         inputs: impl IntoIterator<Item = (K, I)>,
-        class_of: fn(&I) -> Class,
+        class_of: fn(&I, Encoding) -> Class,
     ) -> Encoded {
+        let encoding = self.routers.encoding();
         let (mut steps, mut class, mut bytes) = (Vec::with_capacity(1), Class::INTERNAL, 0);
         for (position, (key, input)) in inputs.into_iter().enumerate() {
             if position == STEPS_MAX {
                 return Err(Failure::TooLarge(format!("the request has over {STEPS_MAX} keys")));
             }
-            class = class.joined(Self::supported(class_of(&input))?);
+            class = class.joined(Self::supported(class_of(&input, encoding))?);
             let key = key.as_ref();
             check_size("a key", key.len(), KEY_BYTES_MAX).map_err(Failure::TooLarge)?;
-            let input = encode("request", &input, DEPTH_MAX)?;
+            let input = encode("request", &input, encoding)?;
             bytes += key.len() + input.len();
             check_size("the request", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
             steps.push(Step { position, key: copy(key), kind, input: input.into() });
@@ -327,16 +352,18 @@ impl<S: Service> Client<S> {
     }
 
     fn encode_scan(
+        &self,
         range: KeyRange,
         query: &S::Query,
         limit: usize,
     ) -> Result<router::Scan, Failure> {
-        let class = Self::supported(Self::class_of_query(query))?;
+        let encoding = self.routers.encoding();
+        let class = Self::supported(Self::class_of_query(query, encoding))?;
         if limit == 0 {
             return Err(Failure::Malformed("the limit of a scan must be at least 1".to_owned()));
         }
         check_bounds(&range)?;
-        let query = encode("query", query, DEPTH_MAX)?;
+        let query = encode("query", query, encoding)?;
         check_size("the query", query.len(), REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
         let (query, order) = (query.into(), Order::Ascending);
         Ok(router::Scan {

@@ -88,11 +88,10 @@ impl<S: Service> Scan<S> {
         range: KeyRange,
         query: &S::Query,
     ) -> Self {
-        let (request, failed) =
-            match Client::<S>::encode_scan(range.clone(), query, FIRST_PAGE_KEYS) {
-                Ok(request) => (Some(router::Scan { is_streamed: true, source, ..request }), None),
-                Err(failure) => (None, Some((None, failure.into()))),
-            };
+        let (request, failed) = match client.encode_scan(range.clone(), query, FIRST_PAGE_KEYS) {
+            Ok(request) => (Some(router::Scan { is_streamed: true, source, ..request }), None),
+            Err(failure) => (None, Some((None, failure.into()))),
+        };
         let (order, rest, items) = (Order::Ascending, Some(range), VecDeque::new());
         Self { client, request, pending: None, order, rest, items, failed }
     }

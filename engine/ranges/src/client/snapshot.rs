@@ -70,7 +70,7 @@ impl<S: Service> Snapshot<S> {
     }
 
     fn queries<K: AsRef<[u8]>>(&self, queries: impl IntoIterator<Item = (K, S::Query)>) -> Encoded {
-        let (Operation::Steps { steps, class, .. }, bytes) = Client::<S>::queries(queries)? else {
+        let (Operation::Steps { steps, class, .. }, bytes) = self.client.queries(queries)? else {
             unreachable!("queries are encoded as steps");
         };
         Ok((Operation::Read(Box::new((self.source(), steps, class))), bytes))

@@ -25,7 +25,7 @@ impl<S: Service> Client<S> {
     /// Follows the reply of a query. It costs nothing until [`Watch::next`] is called, and logs
     /// nothing while it waits.
     pub fn watch(&self, key: impl AsRef<[u8]>, query: S::Query) -> Watch<S> {
-        Watch { client: self.clone(), query: only_step(Self::queries([(key, query)])), last: None }
+        Watch { client: self.clone(), query: only_step(self.queries([(key, query)])), last: None }
     }
 
     /// Like [`Client::write`], but while the service rejects the command, repeats it whenever the
@@ -40,7 +40,7 @@ impl<S: Service> Client<S> {
         command: S::Command,
         limit: Duration,
     ) -> Pending<S::Reply, S::Error> {
-        let step = only_step(Self::commands(None, [(key, command)]));
+        let step = only_step(self.commands(None, [(key, command)]));
         let presence = Arc::new(());
         let operation =
             self.waiting(step, Until::Accepted(millis(limit), Arc::downgrade(&presence)));
@@ -61,8 +61,8 @@ impl<S: Service> Client<S> {
 }
 
 impl<S: Service> Watch<S> {
-    /// Returns the current reply at the first call, and afterwards waits for a different one. It
-    /// may skip replies, but never the last. Await it, or block with [`Waitable::wait`]. Dropping
+    /// Returns the current reply at the first call, and afterwards waits for a write that changes
+    /// it. It may skip replies, but never the last. Await it, or block with [`Waitable::wait`]. Dropping
     /// the future loses nothing.
     ///
     /// # Errors

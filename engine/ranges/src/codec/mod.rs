@@ -1,37 +1,39 @@
-//! Encodes and decodes the service's types, which may be recursive, without overflowing the stack.
+//! Encodes and decodes the service's types. See decision 0184.
 //!
-//! The *depth* of a value is the number of structs, variants, options and collections around it.
-//! Any thread has the stack for [`DEPTH_MAX`]. Entries of format 1, and the rows that they have
-//! written, may be deeper. Such a value interrupts its request, which [`with_enough_stack`] repeats
-//! on a thread with a larger stack. So only the depth decides an outcome, and never the stack.
+//! A [`named`] value starts with a mark. Any other is [`positional`], as release 0.1.4 wrote all.
 
-mod de;
-mod ser;
-#[cfg(test)]
-mod tests;
-
-use std::cell::Cell;
-use std::{io, thread};
+mod named;
+mod positional;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::de::Decoding;
-use self::ser::Encoding;
+pub use self::named::is_finite;
+pub(crate) use self::named::{fingerprint, is_named};
+pub(crate) use self::positional::{has_lacked_stack, on_this_stack, with_enough_stack};
 use crate::error::Failure;
-use crate::limits::DEPTH_MAX;
-use crate::wire::{self, Fault};
+use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX};
+use crate::wire::Fault;
 
-const FIRST_STACK_BYTES: usize = 32 << 20;
-const STACK_GROWTH: usize = 4;
-/// Postcard discards the text of an error, so [`Guard`] records the cause.
-const TOO_DEEP: &str = "too deep";
+/// The form in which a value is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Named,
+    /// For release 0.1.4, and for the entries in its logs. A limit above [`DEPTH_MAX`] needs
+    /// [`with_enough_stack`].
+    Positional {
+        depth_max: usize,
+    },
+}
 
-thread_local! {
-    /// On a thread of [`with_enough_stack`]: the lowest stack address for a deep value.
-    static STACK_END: Cell<Option<usize>> = const { Cell::new(None) };
-    /// A value within its limit has failed for lack of stack.
-    static LACKS_STACK: Cell<bool> = const { Cell::new(false) };
+impl Encoding {
+    pub(crate) const POSITIONAL: Self = Self::Positional { depth_max: DEPTH_MAX };
+
+    /// Returns the encoding of `input`, which its sender can read.
+    #[inline]
+    pub(crate) fn of(input: &[u8], depth_max: usize) -> Self {
+        if is_named(input) { Self::Named } else { Self::Positional { depth_max } }
+    }
 }
 
 /// The reason that a value was not encoded or decoded.
@@ -41,22 +43,36 @@ pub(crate) enum CodecError {
     Malformed(String),
     #[error("{0}")]
     TooDeep(String),
+    /// The value has a variant that its type lacks in this program.
+    #[error("{0}")]
+    UnknownVariant(String),
 }
 
 impl CodecError {
-    /// Adds the place of the value to the text.
-    pub(crate) fn at(mut self, place: &str) -> Self {
-        let (Self::Malformed(text) | Self::TooDeep(text)) = &mut self;
-        *text = format!("{text} ({place})");
-        self
+    #[cold]
+    fn too_deep(subject: &str, limit: usize) -> Self {
+        Self::TooDeep(format!("the {subject} is nested too deeply; the limit is {limit} levels"))
+    }
+
+    /// Adds the place of a stored value to the text. No later request would read it either.
+    pub(crate) fn at(self, place: &str) -> Self {
+        match self {
+            Self::TooDeep(text) => Self::TooDeep(format!("{text} ({place})")),
+            Self::Malformed(text) | Self::UnknownVariant(text) => {
+                Self::Malformed(format!("{text} ({place})"))
+            }
+        }
     }
 }
+
+const SENDER_IS_NEWER: &str = "if its sender is newer, upgrade all nodes";
 
 impl From<CodecError> for Fault {
     fn from(error: CodecError) -> Self {
         match error {
             CodecError::Malformed(text) => Self::Malformed(text),
             CodecError::TooDeep(text) => Self::TooLarge(text),
+            CodecError::UnknownVariant(text) => Self::TooNew(format!("{text}; {SENDER_IS_NEWER}")),
         }
     }
 }
@@ -66,19 +82,22 @@ impl From<CodecError> for Failure {
         match error {
             CodecError::Malformed(text) => Self::Malformed(text),
             CodecError::TooDeep(text) => Self::TooLarge(text),
+            CodecError::UnknownVariant(text) => Self::TooNew(format!("{text}; {SENDER_IS_NEWER}")),
         }
     }
 }
 
-/// Encodes a value of the service. `subject` names it in the error. A `depth_max` above
-/// [`DEPTH_MAX`] needs [`with_enough_stack`].
+/// Encodes a value of the service. `subject` names it in the error.
 pub(crate) fn encode<T: Serialize + ?Sized>(
     subject: &str,
     value: &T,
-    depth_max: usize,
+    encoding: Encoding,
 ) -> Result<Vec<u8>, CodecError> {
-    let mut out = Vec::new();
-    encode_into(subject, value, depth_max, &mut out).map(|()| out)
+    /// Most values fit into this.
+    const CAPACITY: usize = 128;
+
+    let mut out = Vec::with_capacity(CAPACITY);
+    encode_into(subject, value, encoding, &mut out).map(|()| out)
 }
 
 /// Like [`encode`], but appends to `out`, which may keep a part of the value after an error.
@@ -86,148 +105,77 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
 pub(crate) fn encode_into<T: Serialize + ?Sized>(
     subject: &str,
     value: &T,
-    depth_max: usize,
+    encoding: Encoding,
     out: &mut Vec<u8>,
 ) -> Result<(), CodecError> {
-    let guard = Guard::new(depth_max);
-    let encoded = wire::try_append(out, &Encoding::new(value, guard.root()));
-    guard.finish(subject)?;
-    encoded.map_err(|error| {
-        CodecError::Malformed(format!("failed to encode the {subject} with postcard: {error}"))
-    })
+    match encoding {
+        Encoding::Named => named::encode(subject, value, out),
+        Encoding::Positional { depth_max } => positional::encode(subject, value, depth_max, out),
+    }
 }
 
-/// The inverse of [`encode`].
+/// The inverse of [`encode`]. `depth_max` is the limit for a positional value.
 #[inline]
 pub(crate) fn decode<T: DeserializeOwned>(
     subject: &str,
     bytes: &[u8],
     depth_max: usize,
 ) -> Result<T, CodecError> {
-    let (guard, mut decoder) = (Guard::new(depth_max), postcard::Deserializer::from_bytes(bytes));
-    let decoded = T::deserialize(Decoding::new(&mut decoder, guard.root()));
-    guard.finish(subject)?;
-    let cause = match decoded.and_then(|value| Ok((value, decoder.finalize()?))) {
-        Ok((value, [])) => return Ok(value),
-        Ok(_) => "it is longer than its type",
-        Err(postcard::Error::WontImplement) => "postcard cannot read untagged or flattened types",
-        Err(postcard::Error::DeserializeUnexpectedEnd) => "it is shorter than its type",
-        Err(_) => "it is not a value of its type",
-    };
-    let name = std::any::type_name::<T>();
-    Err(CodecError::Malformed(format!("failed to decode the {subject} as `{name}`: {cause}")))
+    match bytes.strip_prefix(&named::MARK) {
+        Some(body) => named::decode(subject, body),
+        None => positional::decode(subject, bytes, depth_max),
+    }
 }
 
-/// Calls `run`, and returns its result unless one of its values has lacked stack.
+/// Returns a value of type `T` in another encoding, unless one of the two does not decode.
+pub(crate) fn convert<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    encoding: Encoding,
+) -> Option<Vec<u8>> {
+    let read = |bytes: &[u8]| decode::<T>("value", bytes, DEPTH_MAX).ok();
+    encode("value", &read(bytes)?, encoding).ok().filter(|converted| read(converted).is_some())
+}
+
+/// Returns the stored form of bytes that a service has put. It is never a named value.
 #[inline]
-pub(crate) fn on_this_stack<T>(run: impl FnOnce() -> T) -> Option<T> {
-    LACKS_STACK.set(false);
-    let result = run();
-    (!LACKS_STACK.get()).then_some(result)
+pub(crate) fn escape(bytes: Vec<u8>) -> Vec<u8> {
+    if needs_escape(&bytes) { [&named::ESCAPE[..], &bytes].concat() } else { bytes }
 }
 
-/// Calls `run` until none of its values has lacked stack. A call that has must fail without
-/// effects. Only the first call is on this thread.
 #[inline]
-pub(crate) fn with_enough_stack<T: Send>(
-    mut run: impl FnMut() -> io::Result<T> + Send,
-) -> io::Result<T> {
-    LACKS_STACK.set(false);
-    let result = run();
-    if LACKS_STACK.get() { on_larger_stacks(&mut run) } else { result }
+fn needs_escape(bytes: &[u8]) -> bool {
+    bytes.starts_with(&named::PREFIX)
 }
 
+/// The inverse of [`escape`].
+#[inline]
+pub(crate) fn unescape(mut stored: Vec<u8>) -> Vec<u8> {
+    if stored.starts_with(&named::ESCAPE) {
+        stored.drain(..named::ESCAPE.len());
+    }
+    stored
+}
+
+/// Decodes the stored form of a row.
+#[inline]
+pub(crate) fn decode_row<T: DeserializeOwned>(stored: &[u8]) -> Result<T, CodecError> {
+    match stored.strip_prefix(&named::ESCAPE) {
+        Some(bytes) => decode_escaped(bytes),
+        None => decode("row", stored, FORMAT_1_DEPTH_MAX),
+    }
+}
+
+/// Bytes that were put are positional, unless the service has copied them from a stored value.
 #[cold]
-fn on_larger_stacks<T: Send>(run: &mut (dyn FnMut() -> io::Result<T> + Send)) -> io::Result<T> {
-    let mut stack_bytes = FIRST_STACK_BYTES;
-    loop {
-        stack_bytes = engine::internal::stack_bytes_at_least(stack_bytes);
-        let result = thread::scope(|scope| {
-            let builder = thread::Builder::new().name("deep-value".into()).stack_size(stack_bytes);
-            let thread = builder.spawn_scoped(scope, || {
-                // The other half is for the service's own recursion.
-                STACK_END.set(Some(stack_address().saturating_sub(stack_bytes / 2)));
-                on_this_stack(&mut *run)
-            })?;
-            io::Result::Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-        })?;
-        if let Some(result) = result {
-            return result;
-        }
-        stack_bytes = stack_bytes.saturating_mul(STACK_GROWTH);
-    }
-}
-
-/// Returns whether a value of the current call of [`with_enough_stack`] has lacked stack. The call
-/// is then repeated, also if the service has ignored that failure.
-#[inline]
-pub(crate) fn has_lacked_stack() -> bool {
-    LACKS_STACK.get()
-}
-
-/// Returns about the top of the stack, which grows downwards.
-#[inline(never)]
-fn stack_address() -> usize {
-    let local = 0_u8;
-    std::hint::black_box(&raw const local).addr()
-}
-
-/// Limits the depth of one value.
-struct Guard {
-    depth_max: usize,
-    has_refused: Cell<bool>,
-}
-
-impl Guard {
-    fn new(depth_max: usize) -> Self {
-        Self { depth_max, has_refused: Cell::new(false) }
-    }
-
-    fn root(&self) -> Level<'_> {
-        Level { guard: self, depth: 0 }
-    }
-
-    #[cold]
-    fn allows_deep(&self, depth: usize) -> bool {
-        let is_within_limit = depth <= self.depth_max;
-        if is_within_limit && STACK_END.get().is_some_and(|end| stack_address() > end) {
-            return true;
-        }
-        LACKS_STACK.set(LACKS_STACK.get() || is_within_limit);
-        self.has_refused.set(true);
-        false
-    }
-
-    /// Fails if any part was refused, also if the value's type has ignored that error.
-    #[inline]
-    fn finish(&self, subject: &str) -> Result<(), CodecError> {
-        if self.has_refused.get() { Err(self.refusal(subject)) } else { Ok(()) }
-    }
-
-    #[cold]
-    fn refusal(&self, subject: &str) -> CodecError {
-        let limit = self.depth_max;
-        CodecError::TooDeep(format!(
-            "the {subject} is nested too deeply; the limit is {limit} levels"
-        ))
-    }
-}
-
-/// The depth of a part of a value.
-#[derive(Clone, Copy)]
-struct Level<'a> {
-    guard: &'a Guard,
-    depth: usize,
-}
-
-impl Level<'_> {
-    #[inline]
-    fn deeper(self) -> Self {
-        Self { depth: self.depth + 1, ..self }
-    }
-
-    #[inline]
-    fn is_allowed(self) -> bool {
-        self.depth <= DEPTH_MAX || self.guard.allows_deep(self.depth)
+fn decode_escaped<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    let copied = bytes.strip_prefix(&named::MARK).map(|body| named::decode("row", body));
+    match (positional::decode("row", bytes, DEPTH_MAX), copied) {
+        (Ok(_), Some(Ok(_))) => Err(CodecError::Malformed(
+            "the row is valid both as postcard and as the copy of a stored value; copy values with \
+             `load` and `store`"
+                .to_owned(),
+        )),
+        (Err(_), Some(copied)) => copied,
+        (positional, _) => positional,
     }
 }

@@ -1,5 +1,5 @@
-//! When the leader of a range compares its replicas, and sweeps its receipts. An idle range whose
-//! replicas are equal gets neither.
+//! When the leader of a range compares its replicas, sweeps its receipts, and gives names to its old
+//! timers. An idle range whose replicas are equal gets none of these.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,7 @@ const RUNNING_MAX: usize = 32;
 pub(crate) enum Check {
     Compare,
     Sweep,
+    Rewrite,
 }
 
 #[derive(Default)]
@@ -32,6 +33,9 @@ struct Schedule {
     retry_at_ms: Option<u64>,
     retry_ms: u64,
     sweep_at_ms: Option<u64>,
+    rewrite_at_ms: Option<u64>,
+    /// The pause before the next rewrite. It grows while some commands do not decode.
+    rewrite_pause_ms: u64,
 }
 
 #[derive(Default)]
@@ -60,7 +64,13 @@ impl Checks {
             schedule.plan(&upkeep, &state, now_ms);
             let compare_at_ms =
                 schedule.compare_at_ms.into_iter().chain(schedule.retry_at_ms).min();
-            let times = [(Check::Compare, compare_at_ms), (Check::Sweep, schedule.sweep_at_ms)];
+            let unnamed = upkeep.unnamed.timers + upkeep.unnamed.failed_commands;
+            schedule.plan_rewrite(unnamed > 0 && !view.has_old_peers(), now_ms);
+            let times = [
+                (Check::Compare, compare_at_ms),
+                (Check::Sweep, schedule.sweep_at_ms),
+                (Check::Rewrite, schedule.rewrite_at_ms),
+            ];
             for (check, at_ms) in times {
                 let at_ms = at_ms.filter(|at_ms| *at_ms <= now_ms);
                 due.extend(at_ms.map(|at_ms| (at_ms, group, check, state.clone())));
@@ -105,6 +115,13 @@ impl Schedule {
         });
     }
 
+    fn plan_rewrite(&mut self, is_needed: bool, now_ms: u64) {
+        match is_needed {
+            true => _ = self.rewrite_at_ms.get_or_insert(now_ms + self.rewrite_pause_ms),
+            false => (self.rewrite_at_ms, self.rewrite_pause_ms) = (None, 0),
+        }
+    }
+
     fn begin(&mut self, check: Check, state: &(u64, Vec<NodeId>)) {
         match check {
             Check::Compare => {
@@ -112,6 +129,11 @@ impl Schedule {
                     (Some(state.clone()), None, None);
             }
             Check::Sweep => self.sweep_at_ms = None,
+            Check::Rewrite => {
+                self.rewrite_at_ms = None;
+                self.rewrite_pause_ms =
+                    (2 * self.rewrite_pause_ms).clamp(COMPARE_DELAY_MS, RETRY_MAX_MS);
+            }
         }
     }
 }

@@ -42,6 +42,10 @@ pub(super) struct Applier<'a> {
     pub(super) time_ms: Option<u64>,
     /// The commands of timers and messages that have failed in the current batch.
     pub(super) failures: u64,
+    /// The time of the current batch's router.
+    pub(super) unix_ms: u64,
+    /// That of the current request's commands, if its caller's ID must match them.
+    pub(super) fingerprint: Option<u64>,
 }
 
 impl<'a> Applier<'a> {
@@ -61,6 +65,8 @@ impl<'a> Applier<'a> {
             depth_max: DEPTH_MAX,
             time_ms: None,
             failures: 0,
+            unix_ms: 0,
+            fingerprint: None,
         }
     }
 
@@ -203,7 +209,8 @@ impl<'a> Applier<'a> {
         let progress = &mut self.machine.progress;
         progress.time_ms = progress.time_ms.max(time_ms.unwrap_or(0));
         (self.time_ms, self.failures) = (time_ms.and(Some(progress.time_ms)), 0);
-        let (stored, error_texts) = self.serve_batch(requests, header.unix_ms)?;
+        self.unix_ms = header.unix_ms;
+        let (stored, error_texts) = self.serve_batch(requests)?;
         let receipt = Receipt::Batch { sequence: header.sequence, reply: stored.clone() };
         self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
         if sweeps {
@@ -224,11 +231,7 @@ impl<'a> Applier<'a> {
 
     /// Returns the texts of errors apart from the reply. They differ between builds of a program,
     /// and each replica stores the reply of a batch in an old log.
-    fn serve_batch(
-        &mut self,
-        mut requests: &[u8],
-        unix_ms: u64,
-    ) -> io::Result<(Bytes, Vec<String>)> {
+    fn serve_batch(&mut self, mut requests: &[u8]) -> io::Result<(Bytes, Vec<String>)> {
         let (mut error_texts, mut bounds) = (Vec::new(), None);
         let (gauges, mut reply) =
             (Arc::clone(&self.machine.gauges), Vec::with_capacity(REPLY_CAPACITY));
@@ -247,7 +250,7 @@ impl<'a> Applier<'a> {
                 match request.key().filter(|key| self.machine.descriptor.owns(key)) {
                     Some(key) => {
                         tally.count(key);
-                        self.serve(request, unix_ms)?
+                        self.serve(request)?
                     }
                     None => {
                         bounds.clone_from(&self.machine.descriptor.bounds);

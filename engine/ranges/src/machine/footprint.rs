@@ -18,7 +18,7 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Returns `None` if the entry may change any key.
 pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
     let (class, mut body) = Class::of(entry)?;
-    if class.format != WRITE_SET_FORMAT {
+    if class.format != WRITE_SET_FORMAT || Entry::is_evaluated(entry) {
         small_body(entry)?;
     }
     match wire::take::<Entry>(&mut body)? {
@@ -36,7 +36,11 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             body = rest;
             continue;
         }
-        match wire::take::<Request>(&mut body)? {
+        let request = match wire::take::<Request>(&mut body)? {
+            Request::Compared(compared) => *compared.request,
+            request => request,
+        };
+        match request {
             Request::Run(run) => {
                 let commands = run.steps.iter().filter(|step| step.is_command());
                 commands.for_each(|step| footprint.add_key(&step.key));
@@ -62,6 +66,7 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             | Request::Heartbeat(_)
             | Request::Challenge(_)
             | Request::UnlockSpans(_)
+            | Request::Rewrite(_)
             | Request::Pause(_)
             | Request::Pin(_) => {}
             Request::UnlockAll(_)
@@ -69,6 +74,7 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             | Request::Stream(_)
             | Request::Read(_)
             | Request::Unlocked(_)
+            | Request::Compared(_)
             | Request::IsHeld(_)
             | Request::Failures(_)
             | Request::Watch(_)

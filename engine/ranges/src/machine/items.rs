@@ -18,7 +18,6 @@ use crate::changes::Changes;
 use crate::keys::{Layout, PREFIX_BYTES, Space, first_path};
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire;
 
 pub(super) struct Items {
     /// This and `locks` are shared with read views.
@@ -352,7 +351,7 @@ impl Items {
 
     fn stage_buckets(&mut self) {
         for fence in std::mem::take(&mut self.changed) {
-            let sums = self.buckets.get(&fence).map(wire::encode);
+            let sums = self.buckets.get(&fence).map(Sums::encode);
             self.staged.set(self.layout.database_key(Space::Buckets, &fence), sums);
         }
     }

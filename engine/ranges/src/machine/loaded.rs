@@ -3,6 +3,7 @@
 use super::snapshot::{CHUNK_BYTES, encode_header};
 use super::{Descriptor, Progress};
 use crate::bounds::Bounds;
+use crate::codec::escape;
 use crate::keys::{Space, path};
 use crate::wire;
 
@@ -17,6 +18,6 @@ pub(crate) fn header(bounds: Bounds, version: u8) -> Vec<u8> {
 
 /// Appends a row to a further chunk. Returns whether that is full.
 pub(crate) fn append_row(chunk: &mut Vec<u8>, key: &[u8], name: &[u8], value: &[u8]) -> bool {
-    wire::append_item(chunk, Space::Rows, &path(key, name), value);
+    wire::append_item(chunk, Space::Rows, &path(key, name), &escape(value.to_vec()));
     chunk.len() >= CHUNK_BYTES
 }

@@ -28,6 +28,7 @@ mod read;
 mod read_batch;
 mod receipts;
 mod reservations;
+mod rewrite;
 mod scan;
 mod scrub;
 mod snapshot;
@@ -65,7 +66,7 @@ use crate::registry::{Damage, Gauges, NewWrites, RangeInfo, Upkeep};
 use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
 use crate::wire::{
-    self, Backlog, Claim, Class, Entry, MergePage, Mode, SPLIT_PREFIX, TrailingTime,
+    self, Backlog, Claim, Class, Entry, MergePage, Mode, SPLIT_PREFIX, TrailingTime, Unnamed,
 };
 
 /// A batch ends once its replies have this size. Its other requests are sent again.
@@ -240,7 +241,14 @@ impl Machine {
         };
         let sweep_retention_ms = self.progress.expiry.retention_ms().filter(|_| has_receipts);
         let (changes, time_ms) = (self.changes, self.progress.time_ms);
-        let upkeep = Upkeep { changes, sweep_retention_ms, backlog, time_ms };
+        let beside_named = |space, count: u64| count.saturating_sub(total.named_in(space));
+        let unnamed = Unnamed {
+            rows: beside_named(Space::Rows, total.items_in(Space::Rows)),
+            timers: beside_named(Space::Timers, backlog.timers),
+            messages: beside_named(Space::Messages, backlog.messages),
+            failed_commands: beside_named(Space::Failures, backlog.failed_commands),
+        };
+        let upkeep = Upkeep { changes, sweep_retention_ms, backlog, unnamed, time_ms };
         if self.gauges.publish(self.info(), upkeep) {
             self.store.registry().note_bounds(self.group, self.descriptor.bounds.as_ref());
         }
@@ -257,6 +265,7 @@ impl Machine {
             has_timers: total.items_in(Space::Timers) > 0,
             has_backlog: total.bytes_in(Space::Messages) >= BACKLOG_BYTES_MAX / 2,
             is_unattended: false,
+            is_draft: self.items.is_draft(),
         }
     }
 

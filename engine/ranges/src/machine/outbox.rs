@@ -20,7 +20,7 @@ use crate::registry::{Agenda, AgendaHandle};
 use crate::service::EncodedService;
 use crate::view::View;
 use crate::wire::{
-    self, Attempt, ChannelInfo, Claim, Conflict, Failed, Message, Mode, Origin, OutboxPage,
+    self, Attempt, ChannelInfo, Claim, Conflict, Failed, Fault, Message, Mode, Origin, OutboxPage,
     Response, Shipment, Taken, decode_stored,
 };
 
@@ -258,6 +258,10 @@ impl Applier<'_> {
             Err(fault) => fault,
         };
         let cause = fault.text().map_or("the service has rejected it".to_owned(), std::mem::take);
+        // Clients of release 0.1.4 could not list it, and it is never repeated.
+        if matches!(fault, Fault::TooNew(_)) {
+            fault = Fault::Malformed(String::new());
+        }
         if self.failures == 0 {
             let (range, key) = (self.machine.group.number(), key.escape_ascii());
             tracing::warn!(range, %key, cause, "the command of a timer or a message has failed");

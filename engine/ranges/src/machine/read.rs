@@ -144,6 +144,7 @@ impl Reader {
                 wire::append(reply, &outbox::channels(self.view(), (&start, limit))?);
             }
             Some(Query::Backlog) => wire::append(reply, &self.gauges.backlog()),
+            Some(Query::Unnamed) => wire::append(reply, &self.gauges.unnamed()),
             Some(Query::Subscribe(subscriber, since)) => {
                 wire::append(reply, &self.gauges.history().subscribe(subscriber, since));
             }

@@ -13,7 +13,7 @@ use crate::keys::{Space, parse_path, path};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
 use crate::view::View;
-use crate::wire::{self, Attempt, Horizons, ResetHorizons, Verdict, decode_stored};
+use crate::wire::{self, Attempt, Horizons, ResetHorizons, Verdict, decode_stored, take_stored};
 
 /// A range that takes writes sweeps this often, or after [`SWEEP_AFTER_RECEIPTS`] new receipts.
 const SWEEP_INTERVAL_MS: u64 = 10_000;
@@ -31,7 +31,8 @@ pub(super) enum ReceiptName {
     Attempt(Attempt),
 }
 
-/// It is stored after its time, which is `None` if it never expires.
+/// It is stored after its time, which is `None` if it never expires. That of a caller's ID may be
+/// followed by the fingerprint of its commands.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Receipt {
     Batch {
@@ -129,6 +130,20 @@ pub(super) fn read(view: View<'_>, key: &[u8], name: ReceiptName) -> io::Result<
     Ok(Some(decode_stored::<(Option<u64>, Receipt)>(&stored)?.1))
 }
 
+/// Returns the receipt of a caller's ID, and its fingerprint.
+pub(super) fn read_of_caller(
+    view: View<'_>,
+    key: &[u8],
+    id: RequestId,
+) -> io::Result<Option<(Receipt, Option<u64>)>> {
+    let Some(stored) = view.get(Space::Receipts, ReceiptName::Request(id).path(key))? else {
+        return Ok(None);
+    };
+    let mut rest = &stored[..];
+    let (_, receipt) = take_stored::<(Option<u64>, Receipt)>(&mut rest)?;
+    Ok(Some((receipt, wire::decode(rest))))
+}
+
 impl Applier<'_> {
     pub(super) fn receipt(&self, key: &[u8], name: ReceiptName) -> io::Result<Option<Receipt>> {
         read(self.view(), key, name)
@@ -141,11 +156,21 @@ impl Applier<'_> {
         issued_ms: Option<u64>,
         receipt: &Receipt,
     ) -> io::Result<()> {
-        if matches!(name, ReceiptName::Request(_)) {
-            self.machine.progress.expiry.new_receipts += 1;
-        }
         let stored = wire::encode(&(issued_ms, receipt));
         self.set(Space::Receipts, name.path(key), Some(stored))
+    }
+
+    /// The retention of an ID without a time begins now.
+    pub(super) fn store_for_caller(
+        &mut self,
+        key: &[u8],
+        id: RequestId,
+        receipt: &Receipt,
+    ) -> io::Result<()> {
+        self.machine.progress.expiry.new_receipts += 1;
+        let mut stored = wire::encode(&(id.unix_ms().or(Some(self.unix_ms)), receipt));
+        self.fingerprint.iter().for_each(|fingerprint| wire::append(&mut stored, fingerprint));
+        self.set(Space::Receipts, ReceiptName::Request(id).path(key), Some(stored))
     }
 
     pub(super) fn delete_receipt(&mut self, key: &[u8], name: ReceiptName) -> io::Result<()> {

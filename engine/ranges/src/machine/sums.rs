@@ -11,24 +11,34 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::rewrite::has_named_value;
 use crate::keys::{Space, parse_path};
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::plant::Plant;
 use crate::view::View;
-use crate::wire::take_stored;
+use crate::wire::{self, take_stored};
 
 /// Describes a set of items of one space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Sum {
     bytes: u64,
     items: u64,
     #[serde(with = "postcard::fixint::le")]
     hash: u64,
+    /// The items with a named value. It is only a statistic, which nothing verifies or compares.
+    #[serde(skip)]
+    named: u64,
+}
+
+impl PartialEq for Sum {
+    fn eq(&self, other: &Self) -> bool {
+        (self.bytes, self.items, self.hash) == (other.bytes, other.items, other.hash)
+    }
 }
 
 /// Describes a set of items, by their spaces. Release 0.1.3 reads the first number of a stored
 /// bucket, the size of its rows, as the weight of a sample.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Sums([Sum; Space::REPLICATED.len()]);
 
 /// The sums of this many spaces are always stored, and the later ones up to the last with items.
@@ -59,6 +69,7 @@ impl Sum {
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.items = self.items.saturating_add(other.items);
         self.hash = self.hash.wrapping_add(other.hash);
+        self.named = self.named.saturating_add(other.named);
     }
 
     /// A wrong item leaves a wrong hash behind, which the next verification finds.
@@ -66,6 +77,7 @@ impl Sum {
         self.bytes = self.bytes.saturating_sub(other.bytes);
         self.items = self.items.saturating_sub(other.items);
         self.hash = self.hash.wrapping_sub(other.hash);
+        self.named = self.named.saturating_sub(other.named);
     }
 }
 
@@ -77,6 +89,7 @@ impl Replacement {
             bytes: (ROW_OVERHEAD_BYTES + path.len() + value.len()) as u64,
             items: 1,
             hash: xxh3_64_with_seed(value, seed),
+            named: has_named_value(space, value).into(),
         };
         Self { space, old: old.map(sum).unwrap_or_default(), new: new.map(sum).unwrap_or_default() }
     }
@@ -92,6 +105,14 @@ impl Replacement {
 }
 
 impl Sums {
+    /// Returns the value of a bucket. If it has named values, their numbers follow all sums.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        match self.0.map(|sum| sum.named) {
+            named if named == [0; _] => wire::encode(self),
+            named => wire::encode(&(self.0, named)),
+        }
+    }
+
     pub(super) fn decode(mut stored: &[u8]) -> io::Result<Self> {
         let mut sums = Self::default();
         for (index, sum) in sums.0.iter_mut().enumerate() {
@@ -99,7 +120,14 @@ impl Sums {
                 *sum = take_stored(&mut stored)?;
             }
         }
+        for sum in &mut sums.0 {
+            sum.named = wire::take(&mut stored).unwrap_or(0);
+        }
         Ok(sums)
+    }
+
+    pub(super) fn named_in(&self, space: Space) -> u64 {
+        self.0[index(space)].named
     }
 
     #[inline]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::apply::Applier;
 use super::execute::{Executed, Executor};
-use super::receipts::{Receipt, ReceiptName};
+use super::receipts::{self, Receipt, ReceiptName};
 use crate::bounds::KeyRange;
 use crate::changes::Changes;
 use crate::keys::{Space, first_path, parse_path, path};
@@ -21,8 +21,8 @@ use crate::rows::Written;
 use crate::spans::Span;
 use crate::storage::Change;
 use crate::wire::request::{
-    Bind, Challenge, Clear, Deliver, Discard, Fire, Forget, Heartbeat, Pause, Pin, Reject, Resolve,
-    Settle, Take, Unlock, UnlockAll, UnlockSpans,
+    Bind, Challenge, Clear, Compared, Deliver, Discard, Fire, Forget, Heartbeat, Pause, Pin,
+    Reject, Resolve, Rewrite, Settle, Take, Unlock, UnlockAll, UnlockSpans,
 };
 use crate::wire::{
     self, Attempt, CallerId, Claim, Commit, Holder, Mode, Part, Request, Response, Run,
@@ -34,11 +34,21 @@ const HEARTBEAT_AGE_MS_MAX: u64 = 10_000;
 
 impl Applier<'_> {
     /// Applies a request whose first key belongs to this range.
-    pub(super) fn serve(&mut self, request: Request, unix_ms: u64) -> io::Result<Response> {
+    pub(super) fn serve(&mut self, request: Request) -> io::Result<Response> {
         if let Some(holder) = self.pause_for(&request) {
             return Ok(Response::Paused(holder.clone()));
         }
+        let unix_ms = self.unix_ms;
         match request {
+            Request::Compared(Compared { fingerprint, request }) => {
+                self.fingerprint = Some(fingerprint);
+                let response = self.serve(*request);
+                self.fingerprint = None;
+                response
+            }
+            Request::Rewrite(Rewrite { space, key, name }) => {
+                self.rewrite(space, &path(&key, &name))
+            }
             Request::Run(run) => self.run(run, unix_ms),
             Request::Part(part) if !self.machine.descriptor.owns_all(&part.claims) => {
                 Ok(Response::Straddles)
@@ -86,7 +96,7 @@ impl Applier<'_> {
                     return Ok(response);
                 }
                 let receipt = Receipt::Bound { keys: id.keys, commit_key: commit_key.clone() };
-                self.store_for_caller(&key, id, &receipt)?;
+                self.store_for_caller(&key, id.request, &receipt)?;
                 Ok(Response::CommitsAt(commit_key))
             }
             Request::Clear(Clear { range }) => self.clear_keys(&range),
@@ -292,25 +302,26 @@ impl Applier<'_> {
     /// Returns the response for a caller's ID that has a receipt, or may have had one.
     fn earlier_outcome(&self, key: &[u8], id: CallerId) -> io::Result<Option<Response>> {
         let (name, expiry) = (ReceiptName::Request(id.request), &self.machine.progress.expiry);
-        Ok(match self.receipt(key, name)? {
-            Some(Receipt::Request { keys, .. } | Receipt::Bound { keys, .. })
-                if keys != id.keys =>
+        let Some((receipt, fingerprint)) = receipts::read_of_caller(self.view(), key, id.request)?
+        else {
+            let is_old = |unix_ms| expiry.may_have_expired(name, unix_ms);
+            return Ok(id.request.unix_ms().is_some_and(is_old).then_some(Response::Expired));
+        };
+        let has_other_commands = fingerprint.zip(self.fingerprint).is_some_and(|(a, b)| a != b);
+        Ok(match receipt {
+            Receipt::Request { keys, .. } | Receipt::Bound { keys, .. }
+                if keys != id.keys || has_other_commands =>
             {
                 Some(Response::IdReused)
             }
-            Some(Receipt::Request { verdict, .. }) => Some(Response::Recorded(verdict)),
-            Some(Receipt::Bound { commit_key, .. }) => Some(Response::CommitsAt(commit_key)),
-            _ => expiry.may_have_expired(name, id.request.unix_ms()).then_some(Response::Expired),
+            Receipt::Request { verdict, .. } => Some(Response::Recorded(verdict)),
+            Receipt::Bound { commit_key, .. } => Some(Response::CommitsAt(commit_key)),
+            _ => None,
         })
     }
 
     fn record_outcome(&mut self, key: &[u8], id: CallerId, verdict: Verdict) -> io::Result<()> {
-        self.store_for_caller(key, id, &Receipt::Request { keys: id.keys, verdict })
-    }
-
-    fn store_for_caller(&mut self, key: &[u8], id: CallerId, receipt: &Receipt) -> io::Result<()> {
-        let CallerId { request, .. } = id;
-        self.store_receipt(key, ReceiptName::Request(request), Some(request.unix_ms()), receipt)
+        self.store_for_caller(key, id.request, &Receipt::Request { keys: id.keys, verdict })
     }
 
     #[inline]

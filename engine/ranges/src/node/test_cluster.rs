@@ -159,6 +159,8 @@ impl<S: Service> TestCluster<S> {
         let registries = || self.running.values().map(|parts| parts.store.registry());
         registries().for_each(|registry| registry.set_skipped_time(skipped_ms));
         let (time_ms, started) = (unix_ms().saturating_add(skipped_ms), Instant::now());
+        // After a start, a range has its latest timers only once it serves a read.
+        self.running.values().take(1).for_each(|parts| drop(parts.admin.describe_ranges()));
         // A message can move from a range that is yet to be examined to one that has been.
         while !(self.has_settled(time_ms) && self.has_settled(time_ms)) {
             if started.elapsed() > SETTLE_TIMEOUT {

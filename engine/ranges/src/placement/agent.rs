@@ -247,6 +247,7 @@ impl Agent {
                 Check::Compare if Plant::NoComparison.is_enabled() => Maintenance::Sweep,
                 Check::Compare => Maintenance::Compare,
                 Check::Sweep => Maintenance::Sweep,
+                Check::Rewrite => Maintenance::Rewrite,
             };
             self.router.maintain(group, work, Duty::Check(group, check));
         }

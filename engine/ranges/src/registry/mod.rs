@@ -40,7 +40,7 @@ use crate::load::RecentKeys;
 use crate::range_table::RangeTable;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
-use crate::wire::{self, Backlog, Query};
+use crate::wire::{self, Backlog, Query, Unnamed};
 
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
@@ -89,6 +89,7 @@ pub(crate) struct Upkeep {
     /// The age at which receipts expire, if there are enough for a sweep.
     pub(crate) sweep_retention_ms: Option<u64>,
     pub(crate) backlog: Backlog,
+    pub(crate) unnamed: Unnamed,
     /// The log's time.
     pub(crate) time_ms: u64,
 }
@@ -160,6 +161,10 @@ impl Gauges {
             overdue_ms: if is_waiting { self.overdue_ms.load(Relaxed) } else { 0 },
             ..backlog
         }
+    }
+
+    pub(crate) fn unnamed(&self) -> Unnamed {
+        lock(&self.info).1.unnamed
     }
 
     pub(crate) fn set_overdue_ms(&self, ms: u64) {

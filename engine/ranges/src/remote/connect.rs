@@ -81,7 +81,8 @@ pub enum ConnectError {
     /// An address or an option is invalid.
     #[error("cannot connect: {0}")]
     Invalid(String),
-    /// The token, the TLS settings or the port are wrong. It names the cause for each address.
+    /// The token, the TLS settings, the port or the [service](Service::name) are wrong.
+    /// It names the cause for each address.
     #[error("the connection was refused: {0}")]
     Refused(String),
     /// No node accepts clients now. It names the cause for each address.
@@ -100,11 +101,11 @@ pub fn connect<S: Service>(addresses: &str, options: ConnectOptions) -> Connecti
     let start = || {
         let parse = |text: &str| text.parse().map_err(|cause| format!("address {text:?}: {cause}"));
         let seeds: Vec<Address> = addresses.split(',').map(parse).collect::<Result<_, _>>()?;
-        if options.token.len() > HELLO_BYTES_MAX - 16 {
+        if options.token.len() + S::name().len() > HELLO_BYTES_MAX - 16 {
             return Err("the token is longer than 20 KiB".to_owned());
         }
         let dialer = Dialer::new(seeds, options.load_tls()?);
-        Driver::start(dialer, options.token, (inbox, client.presence()), sender)
+        Driver::start(dialer, (options.token, S::name()), (inbox, client.presence()), sender)
             .map_err(|error| format!("failed to start the client's thread: {error}"))
     };
     let refusal = start().err().map(ConnectError::Invalid);

@@ -99,13 +99,13 @@ impl Driver {
     /// The thread ends once the clients of `inbox` are dropped, and their calls have ended.
     pub(super) fn start(
         dialer: Dialer,
-        token: String,
+        (token, service): (String, &'static str),
         (inbox, clients): (Inbox, Presence),
         connecting: oneshot::Sender<Result<(), ConnectError>>,
     ) -> io::Result<()> {
         let nonce = u128::from(random()) << 64 | u128::from(random());
         let driver = Self {
-            dispatcher: Dispatcher::new(dialer.seeds.len(), token, nonce),
+            dispatcher: Dispatcher::new(dialer.seeds.len(), token, service, nonce),
             dialer: Arc::new(dialer),
             inbox,
             clients,
@@ -129,13 +129,14 @@ impl Driver {
             || !self.dispatcher.is_idle()
         {
             self.take_opened();
-            self.report_connection();
             for action in self.dispatcher.poll(&self.inbox, self.now_ms()) {
                 match action {
                     Action::Open(number, target) => self.open(number, target, &waker),
                     Action::Close(number) => drop(self.sockets.remove(&number)),
                 }
             }
+            // The poll has chosen the encoding of the first request.
+            self.report_connection();
             self.write_all();
             self.inbox.notify(&waker);
             for number in self.wait() {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::bounds::KeyRange;
 use crate::error::Error;
@@ -18,11 +18,13 @@ use crate::wire::{self, Action, Claim, Draft};
 
 pub(super) const PREFACE: &[u8] = b"ranges\r\n";
 /// The newest version of the protocol. Both ends use the lower of theirs.
-pub(super) const VERSION: u8 = 3;
+pub(super) const VERSION: u8 = 4;
 /// The version that has added [`Failure::Forbidden`](crate::Failure::Forbidden).
 pub(super) const FORBIDDEN_VERSION: u8 = 2;
 /// The version that has added [`Body::CommitAt`].
 pub(super) const COMMIT_AT_VERSION: u8 = 3;
+/// The version that has added named values. A node announces it only if all its peers have it.
+pub(super) const NAMED_VERSION: u8 = 4;
 pub(super) const HELLO_BYTES_MAX: usize = 20 << 10;
 /// It exceeds the limit of a request, because a commit also names the keys that it has scanned.
 pub(super) const CALL_BYTES_MAX: usize = 16 << 20;
@@ -34,6 +36,13 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 pub(super) struct Hello {
     pub(super) version: u8,
     pub(super) token: String,
+    /// The name of the client's service. Versions before 4 end without it.
+    #[serde(deserialize_with = "unless_missing")]
+    pub(super) service: Option<String>,
+}
+
+fn unless_missing<'de, D: Deserializer<'de>>(rest: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::deserialize(rest).unwrap_or_default())
 }
 
 /// `B` is a [`Body`], or a reference to one.

@@ -1,5 +1,5 @@
-//! The two ends of a connection, without sockets. `messages.txt` is the fixture of protocol 3,
-//! and `messages-2.txt` that of protocol 2. Protocol 1 differs from the latter in its number, and
+//! The two ends of a connection, without sockets. `messages.txt` is the fixture of protocol 4,
+//! and the numbered files are those of earlier ones. Protocol 1 differs from 2 in its number, and
 //! lacks `Failure::Forbidden`.
 
 use std::collections::BTreeMap;
@@ -14,15 +14,17 @@ use futures_lite::future::{block_on, poll_once};
 use proptest::prelude::*;
 
 use super::bare::{Action, Clocks, Dispatcher, Gateway, Member, Responder, Role};
-use super::messages::{PREFACE, VERSION};
+use super::messages::{self, NAMED_VERSION, PREFACE, VERSION};
 use crate::client::Client;
 use crate::client::inbox::Inbox;
+use crate::codec::{self, Encoding};
 use crate::error::{Error, Failure};
 use crate::kv::{Command, Get, KeyValue};
 use crate::request_id::RequestId;
 use crate::router::{EncodedPage, Operation, Output, Router};
 use crate::rows::Rows;
 use crate::service::Service;
+use crate::wire::{Failed, Fault, Origin};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const CLOCKS: Clocks = Clocks { now_ms: 0, unix_ms: 1_700_000_000_000 };
@@ -56,7 +58,7 @@ impl Pair {
         let (tokens, local): (_, Client<KeyValue>) = (vec![("secret".to_owned(), role)], local);
         let gateway = Gateway::new(local, Arc::default(), 10 * TIMEOUT, tokens, locate);
         let spec = NodeSpec { id: NodeId(1), peer_addr: address, client_addr: None };
-        let mut dispatcher = Dispatcher::new(1, "secret".to_owned(), 5);
+        let mut dispatcher = Dispatcher::new(1, "secret".to_owned(), "KeyValue", 5);
         assert!(matches!(dispatcher.poll(&queued, 0)[..], [Action::Open(CONNECTION, _)]));
         let (responder, (sent, transcript)) =
             (Responder::new(Arc::new(gateway)), Default::default());
@@ -80,8 +82,9 @@ impl Pair {
             self.dispatcher.poll(&self.queued, 0);
             let mut up = self.dispatcher.output(CONNECTION).map(std::mem::take).unwrap_or_default();
             let is_hello = up.starts_with(PREFACE);
-            if is_hello {
-                up[PREFACE.len() + size_of::<u32>()] = self.version;
+            if is_hello && self.version < NAMED_VERSION {
+                up = PREFACE.to_vec();
+                messages::append(&mut up, &(self.version, "secret"));
             }
             self.responder.receive(&mut BytesMut::from(&up[..]), &self.view, CLOCKS);
             self.responder.poll(Waker::noop());
@@ -122,6 +125,7 @@ impl Pair {
 /// Makes each kind of call.
 fn conversation(version: u8) -> Pair {
     let mut pair = Pair { version, ..Pair::new() };
+    pair.exchange();
     let (client, none) = (pair.client.clone(), || Ok(Output::Reply(Bytes::from_static(&[0]))));
     let page = || {
         let items = vec![("b".into(), Bytes::from_static(&[0]))];
@@ -157,9 +161,11 @@ fn conversation(version: u8) -> Pair {
 
 #[test]
 fn the_protocol_is_stable() {
-    for (version, fixture) in
-        [(2, include_str!("messages-2.txt")), (3, include_str!("messages.txt"))]
-    {
+    for (version, fixture) in [
+        (2, include_str!("messages-2.txt")),
+        (3, include_str!("messages-3.txt")),
+        (4, include_str!("messages.txt")),
+    ] {
         let transcript = conversation(version).transcript;
         assert!(transcript == fixture, "the bytes are now:\n{transcript}");
     }
@@ -180,6 +186,17 @@ fn the_token_of_a_client_deletes_no_keys_in_either_version() {
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn a_client_of_0_1_4_gets_failed_commands_in_postcard() {
+    let mut pair = Pair { version: 1, ..Pair::new() };
+    let command = codec::encode("command", &Command::Delete, Encoding::Named).unwrap().into();
+    let (origin, fault) = (Origin::Timer(Bytes::new()), Fault::Panicked(String::new()));
+    let item = ("a".into(), Bytes::new(), Failed { origin, time_ms: 0, command, fault });
+    let failed = pair.run(pair.client.failed_commands(..), vec![Ok(Output::Failures(vec![item]))]);
+    assert_eq!(failed.unwrap()[0].command(), Ok(Command::Delete));
+    assert!(!pair.transcript.contains("Delete"), "{}", pair.transcript);
 }
 
 #[test]

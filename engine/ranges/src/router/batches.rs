@@ -162,7 +162,7 @@ impl Batcher {
                     Some(time_ms) => Entry::TimedBatch(header, time_ms),
                     None => Entry::Batch(header),
                 };
-                Class { format: wire::BATCH_FORMAT, ..class }.frame(&entry)
+                Class { format: class.format.max(wire::BATCH_FORMAT), ..class }.frame(&entry)
             }
             None => {
                 let has_ticked = shared.uses_time && calls.iter().any(|(_, call)| call.has_ticked);

@@ -56,6 +56,8 @@ struct State {
 pub(super) struct Alert {
     /// A node whose replica has reported the change, and a version that has it.
     pub(super) source: Option<(NodeId, Version)>,
+    /// A version that has a write of the key, unless the feed has only ended.
+    pub(super) written: Option<Version>,
 }
 
 /// Alerts the listeners of the notices that have arrived.
@@ -79,13 +81,13 @@ fn advance(shared: &mut Shared, range: u64, keys: ChangedKeys, node: Option<Node
     let alerted = Vec::from_iter(hashes.into_iter().flat_map(of_key));
     let version = Some(Version { range, index: keys.until });
     let source = node.filter(|_| alerted.len() <= DIRECT_READS_MAX).zip(version);
-    alerted.into_iter().for_each(|id| alert(shared, id, Alert { source }));
+    alerted.into_iter().for_each(|id| alert(shared, id, Alert { source, written: version }));
 }
 
 fn end(shared: &mut Shared, range: u64) {
     for id in shared.feeds.by_range.remove(&range).into_iter().flat_map(|feed| feed.listeners) {
         shared.feeds.listeners.entry(id).and_modify(|state| state.range = None);
-        alert(shared, id, Alert { source: None });
+        alert(shared, id, Alert { source: None, written: None });
     }
 }
 
@@ -95,7 +97,7 @@ fn alert(shared: &mut Shared, id: ListenerId, new: Alert) {
         let is_older = |(_, old): (_, Version)| old.range == new.range && old.index <= new.index;
         state.alert.is_none_or(|earlier| earlier.source.is_some_and(is_older))
     };
-    state.alert = Some(Alert { source: new.source.filter(has_earlier_change) });
+    state.alert = Some(Alert { source: new.source.filter(has_earlier_change), ..new });
     shared.woken.extend(state.wait.take().map(|wait| (wait, Event::Ready)));
 }
 

@@ -17,6 +17,7 @@ use super::contention::Contention;
 use super::feeds::Feeds;
 use super::heartbeats::Heartbeats;
 use super::jobs::JobFuture;
+use super::reported::Reported;
 use super::snapshot;
 use super::survey::{Answers, Survey};
 use super::{Completion, OwnedSingle};
@@ -150,6 +151,7 @@ pub(super) struct Shared {
     /// The node has reached another or led a group since its start. Until then, as before it has
     /// joined, logged calls wait here, because the outcome of a forwarded one would be unknown.
     pub(super) has_reached_cluster: bool,
+    pub(super) has_old_peers: bool,
     pub(super) retention_ms: u64,
     pub(super) now_ms: u64,
     /// The agreed time. Until there is one, the node's own clock, by which nothing may expire.
@@ -187,6 +189,7 @@ pub(super) struct Shared {
     pub(super) contention: Contention,
     pub(super) heartbeats: Heartbeats,
     pub(super) feeds: Feeds,
+    pub(super) reported: Reported,
     pub(super) latest_snapshot: snapshot::Latest,
     /// The attempts that want to lock each contended key, and their waits for a turn. `None` is the
     /// line for a snapshot.

@@ -22,6 +22,7 @@ mod new_ranges;
 mod operation;
 mod read;
 mod receipt;
+mod reported;
 mod scan;
 mod session;
 mod snapshot;
@@ -82,6 +83,7 @@ pub(crate) enum Maintenance {
     /// Succeeds if the replicas need no further comparison.
     Compare,
     Sweep,
+    Rewrite,
     /// Succeeds if the range can do without the replicas that are about to be rebuilt.
     ConfirmStop,
     Errand(Errand),
@@ -202,6 +204,7 @@ impl<T> Router<T> {
             let shared = &mut *self.link.shared();
             shared.node = view.node().0;
             shared.has_reached_cluster = shared.has_reached_cluster || !is_isolated(view);
+            shared.has_old_peers = view.has_old_peers();
             shared.set_clocks(now_ms, unix_ms);
             feeds::receive(shared);
             if now_ms >= self.next_new_ranges_ms && (self.is_scout || self.has_work()) {
@@ -229,6 +232,7 @@ impl<T> Router<T> {
                     Maintenance::Locks => abandoned::release(&link, group).await,
                     Maintenance::Compare => upkeep::compare(&link, group).await,
                     Maintenance::Sweep => upkeep::sweep(&link, group).await,
+                    Maintenance::Rewrite => upkeep::rewrite(&link, group).await,
                     Maintenance::ConfirmStop => upkeep::confirm_stop(&link, group).await,
                     Maintenance::Errand(errand) => delivery::run(&link, group, errand).await,
                 };

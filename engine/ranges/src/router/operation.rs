@@ -106,17 +106,29 @@ impl Operation {
         }
     }
 
+    /// Returns the class of its commands and queries.
+    #[inline]
+    pub(crate) fn class(&self) -> Class {
+        match self {
+            Self::Single(_, class) | Self::Steps { class, .. } => *class,
+            Self::Scan(scan) => scan.class,
+            Self::Read(read) => read.2,
+            Self::Closure(submission) => submission.class,
+            Self::Waiting(waiting) => waiting.class,
+            Self::Clear(_) | Self::Snapshot { .. } | Self::Failures(_) | Self::Discard(_) => {
+                Class::INTERNAL
+            }
+        }
+    }
+
     /// Fails if any node is known to lack its version, because keys can move to every node.
     #[inline]
     pub(super) fn check_version(&self, view: &NodeView) -> Result<(), Failure> {
-        let needed = match self {
-            Self::Single(_, class) | Self::Steps { class, .. } => class.version,
-            Self::Scan(scan) => scan.class.version,
-            Self::Read(read) => read.2.version,
-            Self::Closure(submission) => submission.class.version,
-            Self::Waiting(waiting) => waiting.class.version,
-            Self::Clear(_) | Self::Snapshot { .. } | Self::Failures(_) | Self::Discard(_) => 0,
-        };
+        let class @ Class { version: needed, .. } = self.class();
+        if class.is_named() && view.has_old_peers() {
+            let cause = "this node has just learned that another runs release 0.1.4; retry";
+            return Err(Failure::TooNew(cause.to_owned()));
+        }
         if needed <= view.lowest_peer_command_version() {
             return Ok(());
         }

@@ -1,16 +1,20 @@
-//! The jobs that compare the replicas of a range, let one stop for its rebuild, and sweep receipts.
+//! The jobs that compare the replicas of a range, let one stop for its rebuild, sweep receipts, and
+//! give names to old timers.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use engine::{GroupId, NodeId, Op};
 
-use super::link::Link;
+use super::link::{Link, Route};
 use super::survey::{Answers, Survey};
+use crate::codec::Encoding;
 use crate::error::Failure;
+use crate::keys::{Space, first_path, parse_path};
 use crate::plant::Plant;
 use crate::registry::RangeInfo;
-use crate::wire::{self, Condition, Digest, Entry, Query};
+use crate::wire::reply::NextPath;
+use crate::wire::{self, Class, Condition, Digest, Entry, Query, request};
 
 /// The pauses between the questions about an entry. Followers get it after their leader.
 const PAUSES_MS: [u64; 6] = [20, 100, 200, 400, 800, 1600];
@@ -150,6 +154,25 @@ pub(super) async fn sweep(link: &Link, group: GroupId) -> Result<(), Failure> {
             break;
         }
         link.sleep(SWEEP_PAUSE_MS, "the range has more receipts").await?;
+    }
+    Ok(())
+}
+
+/// Gives names to the timers and the failed commands of a range.
+pub(super) async fn rewrite(link: &Link, group: GroupId) -> Result<(), Failure> {
+    let outcome = link.request(group, Op::Read(RangeInfo::query())).await?;
+    let reply = outcome.map_err(|error| Failure::Unavailable(error.to_string()))?;
+    let Some(bounds) = RangeInfo::decode(&reply).and_then(|info| info.bounds) else {
+        return Ok(());
+    };
+    let route = Route { class: Class::of_input(Encoding::Named, 0, false), is_logged: true };
+    for space in [Space::Timers, Space::Failures] {
+        let mut next = Some(Bytes::from(first_path(bounds.start())));
+        while let Some(path) = next {
+            let (key, name) = parse_path(&path);
+            let request = request::Rewrite { space, key, name: path.slice_ref(name) };
+            NextPath(next) = link.call(route, request).await?;
+        }
     }
     Ok(())
 }

@@ -13,9 +13,10 @@ use super::{Completion, Output};
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
-use crate::wire::reply::{OrLocked, Reply as _, Watched};
+use crate::wire::reply::{OrLocked, ReadResult, Reply as _, Watched};
 use crate::wire::{
-    self, BatchReply, Class, Fault, Request, Step, StepError, Version, request, verdict_digest,
+    self, BatchReply, Claim, Class, Fault, Mode, Request, Step, StepError, Version, request,
+    verdict_digest,
 };
 
 /// A query or a command that may wait for its key.
@@ -96,10 +97,13 @@ async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
     link.set_timeout(*timeout_ms);
     let request = || request::Watch { key: step.key.clone(), query: Some(step.input.clone()) };
     let (listener, mut seen) = (Listener::new(link, &step.key), None);
+    // A state in which the query has had the last reply.
+    let mut known = last.and_then(|digest| link.shared().reported.get(step, digest));
     loop {
         link.set_timeout(*timeout_ms);
-        let direct = match (listener.take_alert(), seen) {
-            (Some(Alert { source: Some((node, changed)) }), Some(Version { range, index }))
+        let alert = listener.take_alert();
+        let direct = match (alert, seen) {
+            (Some(Alert { source: Some((node, changed)), .. }), Some(Version { range, index }))
                 if listener.is_attached() && changed.range == range =>
             {
                 let oldest = Version { range, index: index.max(changed.index) };
@@ -118,15 +122,42 @@ async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
             OrLocked::Served(Watched::Expired(error)) => return Err(error.into()),
             OrLocked::Locked(_) => (Box::pin(read_locked(link, waiting)).await, None),
         };
-        if digest_of(reply.as_ref()).is_none_or(|digest| Some(digest) != last) {
+        let Some(digest) = digest_of(reply.as_ref()) else { return reply };
+        let is_new = match known.zip(version) {
+            _ if Some(digest) == last => false,
+            Some(versions) => may_be_written(link, &step.key, versions, alert).await?,
+            None => true,
+        };
+        if is_new {
+            version.into_iter().for_each(|it| link.shared().reported.insert(step, digest, it));
             return reply;
         }
-        seen = version;
+        (seen, known) = (version, version);
         if version.is_some_and(|version| listener.attach(version)) {
             link.set_timeout(u64::MAX);
             listener.wait(u64::MAX).await?;
         }
     }
+}
+
+/// Returns false only if no entry between two states has written the key.
+async fn may_be_written(
+    link: &Link,
+    key: &Bytes,
+    (since, until): (Version, Version),
+    alert: Option<Alert>,
+) -> Result<bool, Failure> {
+    let is_later = |other: Version| other.range != since.range || other.index > since.index;
+    if since == until {
+        return Ok(false);
+    }
+    if until.index < since.index || alert.and_then(|alert| alert.written).is_some_and(is_later) {
+        return Ok(true);
+    }
+    let claims = vec![Claim::new(key.clone(), Mode::Shared)];
+    let read = link.call(Route::UNLOGGED, request::Read { claims, since: Some(since) });
+    let result = Box::pin(read).await?;
+    Ok(!matches!(result, OrLocked::Served(ReadResult::Replies { is_unchanged: true, .. })))
 }
 
 /// Reads from the replica that has reported a change, which needs no confirmation of its leader.

@@ -3,20 +3,21 @@
 mod outbox;
 
 use std::any::TypeId;
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::time::Instant;
 use std::{fmt, io};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::outbox::RangeFacts;
 use crate::bounds::{KeyRange, successor};
 use crate::changes::Changes;
-use crate::codec::{decode, encode};
+use crate::codec::{CodecError, Encoding, decode_row, encode, escape, unescape};
 use crate::keys::{Space, first_path, parse_path, path};
 use crate::limits::{
-    FORMAT_1_DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX,
-    check_size,
+    KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, check_size,
 };
 use crate::outbox::Effects;
 use crate::spans::{Order, Span};
@@ -45,8 +46,10 @@ pub struct Rows<'a> {
     command_type: fn() -> TypeId,
     /// Includes the rows of the request's earlier keys.
     written_bytes: usize,
-    /// The limit for stored rows and for the reply.
+    /// The limit for positional values.
     depth_max: usize,
+    /// That of the rows, timers and messages of the current command.
+    encoding: Encoding,
     fault: OnceCell<Fault>,
     storage_error: OnceCell<io::Error>,
 }
@@ -78,23 +81,14 @@ impl Interruption {
 }
 
 impl<'a> Rows<'a> {
-    /// Returns the value of a row.
+    /// Returns the bytes of a row. Those of a [stored](Rows::store) value are only good for copying.
     pub fn get(&self, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
-        let (name, name_bytes) = (name.as_ref(), self.prefetched_name_bytes);
-        let is_wanted = |(path, _): &mut Pair| name.len() == name_bytes && path.ends_with(name);
-        if let Some((_, value)) = self.prefetched.borrow_mut().take_if(is_wanted) {
-            return Some(value);
-        }
-        let path = self.path_of(name);
-        match self.changes.get(&path) {
-            Some(value) => value.map(<[u8]>::to_vec),
-            None => self.read(|| self.view.get(Space::Rows, path)),
-        }
+        self.stored(name.as_ref()).map(unescape)
     }
 
     /// Returns whether a row exists.
     pub fn contains(&self, name: impl AsRef<[u8]>) -> bool {
-        self.get(name).is_some()
+        self.stored(name.as_ref()).is_some()
     }
 
     /// Returns whether the key has no row, and so does not exist.
@@ -104,7 +98,9 @@ impl<'a> Rows<'a> {
 
     /// Creates or replaces a row.
     pub fn put(&mut self, name: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) {
-        self.change(name.as_ref(), Some(value.into()));
+        let value = self.checked(value.into());
+        let stored = if self.encoding == Encoding::Named { escape(value) } else { value };
+        self.change(name.as_ref(), Some(stored));
     }
 
     /// Deletes a row, if it exists.
@@ -122,17 +118,19 @@ impl<'a> Rows<'a> {
         self.changes.clear((start, end));
     }
 
-    /// Returns the value that [`Rows::store`] has written. The request fails with
+    /// Returns the value that [`Rows::store`] has written, perhaps with an earlier form of `T`. Bytes
+    /// that were [put](Rows::put) are read as postcard. The request fails with
     /// [`Malformed`](crate::Failure::Malformed) if the row does not decode as `T`.
     pub fn load<T: DeserializeOwned>(&self, name: impl AsRef<[u8]>) -> Option<T> {
-        Some(self.decode(name.as_ref(), &self.get(&name)?))
+        Some(self.decode(name.as_ref(), &self.stored(name.as_ref())?))
     }
 
-    /// Like [`Rows::put`], for a value that is encoded with postcard. That cannot read serde's
-    /// `untagged`, `tag`, `flatten` or `skip_serializing_if` back. The request fails with
-    /// [`TooLarge`](crate::Failure::TooLarge) if the value exceeds [`DEPTH_MAX`](crate::DEPTH_MAX).
+    /// Like [`Rows::put`], for any value of serde. It is stored with the names of its fields and
+    /// variants. The request fails with [`TooLarge`](crate::Failure::TooLarge) if the value exceeds
+    /// [`DEPTH_MAX`](crate::DEPTH_MAX).
     pub fn store<T: Serialize + ?Sized>(&mut self, name: impl AsRef<[u8]>, value: &T) {
-        self.put(name, self.require(encode("row", value, self.depth_max), Fault::from));
+        let stored = self.checked(self.require(encode("row", value, self.encoding), Fault::from));
+        self.change(name.as_ref(), Some(stored));
     }
 
     /// Returns the names and values of the rows in a range of names, lazily and in ascending order.
@@ -141,7 +139,7 @@ impl<'a> Rows<'a> {
         &self,
         names: impl Into<KeyRange>,
     ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Vec<u8>)> {
-        RowScan { rows: self, rest: self.span_of(&names.into()), front: None, back: None }
+        self.scan_stored(&names.into()).map(|(name, stored)| (name, unescape(stored)))
     }
 
     /// Like [`Rows::scan`], but decodes each value as [`Rows::load`] does.
@@ -149,7 +147,7 @@ impl<'a> Rows<'a> {
         &self,
         names: impl Into<KeyRange>,
     ) -> impl DoubleEndedIterator<Item = (Vec<u8>, T)> {
-        self.scan(names).map(|(name, value)| {
+        self.scan_stored(&names.into()).map(|(name, value)| {
             let value = self.decode(&name, &value);
             (name, value)
         })
@@ -173,6 +171,7 @@ impl<'a> Rows<'a> {
             command_type: TypeId::of::<()>,
             written_bytes,
             depth_max,
+            encoding: Encoding::Named,
             fault: OnceCell::new(),
             storage_error: OnceCell::new(),
         }
@@ -186,8 +185,11 @@ impl<'a> Rows<'a> {
         self.depth_max
     }
 
-    pub(crate) fn set_command_type<C: 'static>(&mut self) {
+    /// Each replica runs a logged command, so a positional one must do what it did in 0.1.4.
+    #[inline]
+    pub(crate) fn begin_command<C: 'static>(&mut self, encoding: Encoding) {
         self.command_type = TypeId::of::<C>;
+        self.encoding = if self.facts.is_draft { Encoding::Named } else { encoding };
     }
 
     /// Only for a query, which changes no row. The row's path ends with its name.
@@ -219,20 +221,48 @@ impl<'a> Rows<'a> {
         (Written { rows: self.changes, effects: self.effects }, self.written_bytes)
     }
 
-    fn decode<T: DeserializeOwned>(&self, name: &[u8], value: &[u8]) -> T {
-        let decoded = decode("row", value, FORMAT_1_DEPTH_MAX).map_err(|error| {
-            let (key, name) = (self.key.escape_ascii(), name.escape_ascii());
-            error.at(&format!("key \"{key}\", row \"{name}\""))
-        });
-        self.require(decoded, Fault::from)
+    fn stored(&self, name: &[u8]) -> Option<Vec<u8>> {
+        let name_bytes = self.prefetched_name_bytes;
+        let is_wanted = |(path, _): &mut Pair| name.len() == name_bytes && path.ends_with(name);
+        if let Some((_, value)) = self.prefetched.borrow_mut().take_if(is_wanted) {
+            return Some(value);
+        }
+        let path = self.path_of(name);
+        match self.changes.get(&path) {
+            Some(value) => value.map(<[u8]>::to_vec),
+            None => self.read(|| self.view.get(Space::Rows, path)),
+        }
     }
 
-    fn change(&mut self, name: &[u8], value: Option<Vec<u8>>) {
+    fn scan_stored(&self, names: &KeyRange) -> RowScan<'_, 'a> {
+        RowScan { rows: self, rest: self.span_of(names), front: None, back: None }
+    }
+
+    fn decode<T: DeserializeOwned>(&self, name: &[u8], stored: &[u8]) -> T {
+        decode_row(stored).unwrap_or_else(|error| self.fail_to_decode(name, error))
+    }
+
+    #[cold]
+    fn fail_to_decode(&self, name: &[u8], error: CodecError) -> ! {
+        let (key, name) = (self.key.escape_ascii(), name.escape_ascii());
+        let error = error.at(&format!("key \"{key}\", row \"{name}\""));
+        // A request that has lacked stack is repeated.
+        if matches!(error, CodecError::Malformed(_)) {
+            log_unless_repeated(&error.to_string());
+        }
+        abort(&self.fault, error.into())
+    }
+
+    #[inline]
+    fn checked(&self, value: Vec<u8>) -> Vec<u8> {
+        self.require(check_size("a value", value.len(), VALUE_BYTES_MAX), Fault::TooLarge);
+        value
+    }
+
+    fn change(&mut self, name: &[u8], stored: Option<Vec<u8>>) {
         let path = self.path_of(name);
-        let value_bytes = value.as_ref().map_or(0, Vec::len);
-        self.require(check_size("a value", value_bytes, VALUE_BYTES_MAX), Fault::TooLarge);
-        self.count_written(path.len() + value_bytes);
-        self.changes.set(path, value);
+        self.count_written(path.len() + stored.as_ref().map_or(0, Vec::len));
+        self.changes.set(path, stored);
     }
 
     fn count_written(&mut self, bytes: usize) {
@@ -310,6 +340,19 @@ impl Iterator for RowScan<'_, '_> {
 impl DoubleEndedIterator for RowScan<'_, '_> {
     fn next_back(&mut self) -> Option<Pair> {
         self.next_in(Order::Descending)
+    }
+}
+
+/// Logs an error, but the same one at most once a second on each thread.
+fn log_unless_repeated(message: &str) {
+    thread_local! {
+        static LAST: Cell<Option<(u64, Instant)>> = const { Cell::new(None) };
+    }
+
+    let hash = xxh3_64(message.as_bytes());
+    if LAST.get().is_none_or(|(last, at)| last != hash || at.elapsed().as_secs() > 0) {
+        LAST.set(Some((hash, Instant::now())));
+        tracing::error!("{message}");
     }
 }
 

@@ -23,6 +23,8 @@ pub(crate) struct RangeFacts {
     pub(crate) has_backlog: bool,
     /// The command is that of a timer or a message, so nobody would repeat it after a refusal.
     pub(crate) is_unattended: bool,
+    /// Only the leader runs the command, so no node has release 0.1.4.
+    pub(crate) is_draft: bool,
 }
 
 impl Rows<'_> {
@@ -122,7 +124,7 @@ impl Rows<'_> {
         // Only a cluster that can store an outbox gives its requests a time.
         self.require_time();
         self.require(check_size(subject, name.len(), KEY_BYTES_MAX), Fault::TooLarge);
-        let command = self.require(encode("command", command, self.depth_max), Fault::from);
+        let command = self.require(encode("command", command, self.encoding), Fault::from);
         self.require(check_size("a command", command.len(), VALUE_BYTES_MAX), Fault::TooLarge);
         self.count_written(2 * (self.key.len() + name.len()) + command.len());
         command.into()

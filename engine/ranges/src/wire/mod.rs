@@ -28,13 +28,14 @@ pub(crate) use self::outbox::{
     Backlog, ChangedKeys, ChannelInfo, Failed, Message, Notice, Origin, OutboxPage, Shipment,
     Subscriber, Taken,
 };
-pub(crate) use self::replica::{Condition, Digest, MergeState, Scrubbed};
+pub(crate) use self::replica::{Condition, Digest, MergeState, Scrubbed, Unnamed};
 pub(crate) use self::request::{Request, Typed};
 pub(crate) use self::response::Response;
 pub(crate) use self::steps::{
     Attempt, CallerId, Conflict, Fault, Holder, Run, Step, StepError, StepKind, Verdict,
 };
 use crate::bounds::Bounds;
+use crate::codec::Encoding;
 use crate::keys::Space;
 use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX};
 
@@ -52,6 +53,8 @@ pub(crate) const BATCH_FORMAT: u8 = UPKEEP_FORMAT;
 const TIME_RESET_FORMAT: u8 = 4;
 /// The format of the entries that a leader has computed.
 pub(crate) const WRITE_SET_FORMAT: u8 = 5;
+/// The format of a batch or a query with named values. Release 0.1.4 refuses it.
+pub(crate) const NAMED_FORMAT: u8 = WRITE_SET_FORMAT;
 /// The first byte of the entries of [`engine::Splits`].
 pub(crate) const SPLIT_PREFIX: &[u8] = &[0];
 /// The length of a full reply to [`Query::Holders`].
@@ -74,7 +77,20 @@ impl Class {
     /// Returns the class of a request that has the steps of both.
     pub(crate) fn joined(self, other: Self) -> Self {
         let may_use_reserve = self.may_use_reserve && other.may_use_reserve;
-        Self { version: self.version.max(other.version), may_use_reserve, ..self }
+        let (format, version) = (self.format.max(other.format), self.version.max(other.version));
+        Self { format, version, may_use_reserve }
+    }
+
+    /// Returns the class of a request whose input has this encoding.
+    #[inline]
+    pub(crate) fn of_input(encoding: Encoding, version: u8, may_use_reserve: bool) -> Self {
+        let format = if encoding == Encoding::Named { NAMED_FORMAT } else { FORMAT };
+        Self { format, version, may_use_reserve }
+    }
+
+    #[inline]
+    pub(crate) fn is_named(self) -> bool {
+        self.format >= NAMED_FORMAT
     }
 
     /// Encodes an entry or a query.
@@ -262,6 +278,8 @@ pub(crate) enum Query {
     },
     /// Replies with the log's time.
     Time,
+    /// Replies with the range's `Unnamed`.
+    Unnamed,
 }
 
 /// Identifies the snapshot of a client.

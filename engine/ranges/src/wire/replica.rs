@@ -45,3 +45,13 @@ pub(crate) struct Scrubbed {
     pub(crate) bytes: u64,
     pub(crate) next: Option<Bytes>,
 }
+
+/// The number of a range's values that are not named.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unnamed {
+    /// It includes all bytes that were put.
+    pub(crate) rows: u64,
+    pub(crate) timers: u64,
+    pub(crate) messages: u64,
+    pub(crate) failed_commands: u64,
+}

@@ -88,7 +88,7 @@ from_response!(Decision {
     Response::Recorded(verdict) => Self::Recorded(Ok(verdict)),
     Response::Expired => Self::Recorded(Err(Failure::Expired)),
     Response::IdReused => {
-        Self::Recorded(Err(Failure::InvalidId("it was first used with other keys".into())))
+        Self::Recorded(Err(Failure::InvalidId("it was first used with other keys or commands".into())))
     },
 });
 
@@ -146,6 +146,13 @@ pub(crate) struct Cleared {
 
 from_response!(Cleared {
     Response::Scanned { next, is_locked, .. } => Self { next, is_next_locked: is_locked },
+});
+
+/// The path of the next item, unless the range has no more.
+pub(crate) struct NextPath(pub(crate) Option<Bytes>);
+
+from_response!(NextPath {
+    Response::Scanned { next, .. } => Self(next),
 });
 
 /// The number of a request's keys that the range owns, and has handled.

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::reply::{
-    Challenged, Cleared, Decision, Delivered, FailureList, Handled, IsStillHeld, OrLocked, Paused,
-    Pinned, RangeEnd, ReadResult, Resolution, Scanned, Watched,
+    Challenged, Cleared, Decision, Delivered, FailureList, Handled, IsStillHeld, NextPath,
+    OrLocked, Paused, Pinned, RangeEnd, ReadResult, Resolution, Scanned, Watched,
 };
 use super::{
     Attempt, CallerId, Claim, Message, Part, Run, Shipment, Step, StepError, Taken, Verdict,
     Version,
 };
 use crate::bounds::KeyRange;
+use crate::keys::Space;
 
 /// A request whose reply is an `R`.
 pub(crate) struct Typed<R>(Request, PhantomData<R>);
@@ -30,6 +31,12 @@ impl<R> Typed<R> {
     /// Has a scan or [`Queries`] served as if no key were locked.
     pub(crate) fn ignoring_locks(self) -> Self {
         Self::new(Request::Unlocked(Box::new(self.0)))
+    }
+
+    /// Gives a request with a caller's ID the fingerprint of its commands, if they have one.
+    pub(crate) fn with_fingerprint(self, fingerprint: Option<u64>) -> Self {
+        let Some(fingerprint) = fingerprint else { return self };
+        Self::new(Compared { fingerprint, request: Box::new(self.0) }.into())
     }
 }
 
@@ -95,6 +102,9 @@ requests! {
     Failures -> FailureList,
     Discard -> (),
     Watch -> OrLocked<Watched>,
+    // These two need format 5.
+    Compared,
+    Rewrite -> NextPath,
 }
 
 impl Request {
@@ -105,7 +115,7 @@ impl Request {
             Self::Part(Part { claims, .. }) | Self::Read(Read { claims, .. }) => {
                 claims.first().map(|claim| &claim.key)
             }
-            Self::Unlocked(request) => request.key(),
+            Self::Unlocked(request) | Self::Compared(Compared { request, .. }) => request.key(),
             Self::Scan(Scan { range, .. })
             | Self::Clear(Clear { range })
             | Self::UnlockSpans(UnlockSpans { range, .. })
@@ -130,6 +140,7 @@ impl Request {
             | Self::Fire(Fire { key, .. })
             | Self::Discard(Discard { key, .. })
             | Self::Watch(Watch { key, .. })
+            | Self::Rewrite(Rewrite { key, .. })
             | Self::Pin(Pin { key, .. }) => Some(key),
         }
     }
@@ -339,4 +350,19 @@ pub(crate) struct Discard {
 pub(crate) struct Watch {
     pub(crate) key: Bytes,
     pub(crate) query: Option<Bytes>,
+}
+
+/// A request whose caller's ID is refused if its receipt has another fingerprint.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Compared {
+    pub(crate) fingerprint: u64,
+    pub(crate) request: Box<Request>,
+}
+
+/// Gives names to some timers or failed commands, from the item with this key and name on.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Rewrite {
+    pub(crate) space: Space,
+    pub(crate) key: Bytes,
+    pub(crate) name: Bytes,
 }

@@ -38,7 +38,7 @@ pub(crate) enum Response {
         next: Option<Bytes>,
         is_locked: bool,
     },
-    /// The caller's ID was first used with other keys.
+    /// The caller's ID was first used with other keys or commands.
     IdReused,
     /// The range ends at this key, before the last keys of the request.
     EndsAt(Bytes),

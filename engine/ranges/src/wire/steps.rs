@@ -29,8 +29,8 @@ impl Run {
     }
 }
 
-/// A caller's ID, with a checksum of its request's keys. The commands may differ between
-/// repetitions, for example in a time that a front end adds.
+/// A caller's ID, with a checksum of its request's keys. See also
+/// [`Compared`](super::request::Compared).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct CallerId {
     pub(crate) request: RequestId,
@@ -127,6 +127,8 @@ pub(crate) enum Fault {
     Backlog(String),
     /// The step needs the log's time, and its batch has none. No caller gets this.
     NoTime,
+    /// The service lacks the variant of a named command or query.
+    TooNew(String),
 }
 
 impl Fault {
@@ -136,7 +138,8 @@ impl Fault {
             Self::Malformed(text)
             | Self::Panicked(text)
             | Self::TooLarge(text)
-            | Self::Backlog(text) => Some(text),
+            | Self::Backlog(text)
+            | Self::TooNew(text) => Some(text),
         }
     }
 }

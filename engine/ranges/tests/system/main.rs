@@ -30,4 +30,5 @@ mod threads;
 mod transactions;
 #[path = "../fixtures/trees.rs"]
 mod trees;
+mod types;
 mod watches;

@@ -264,6 +264,11 @@ impl Service for Diverging {
     type Error = ();
     const VERSION: u8 = 2;
 
+    /// Its backups stand for those of a later version of that service.
+    fn name() -> &'static str {
+        KeyValue::name()
+    }
+
     fn apply(&self, _: &[u8], (): (), rows: &mut Rows<'_>) -> Result<(), ()> {
         rows.store("calls", &self.0.fetch_add(1, Ordering::Relaxed));
         Ok(())

@@ -66,6 +66,10 @@ impl AdminIo for AdminNode {
         &self.config
     }
 
+    fn service_name(&self) -> &'static str {
+        self.settings.service_name
+    }
+
     fn service_version(&self) -> u8 {
         self.settings.command_version
     }

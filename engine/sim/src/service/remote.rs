@@ -80,7 +80,7 @@ impl<S: Service> World<S> {
             let mut remote = RemoteClient {
                 world: self.clone(),
                 inbox,
-                dispatcher: Dispatcher::new(SEEDS, String::new(), nonce),
+                dispatcher: Dispatcher::new(SEEDS, String::new(), S::name(), nonce),
                 connections: BTreeMap::new(),
                 first_seed,
                 fault_interval: [15, 40, 200][self.random(3) as usize],

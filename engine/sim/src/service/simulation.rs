@@ -22,6 +22,7 @@ type OpenStore = dyn Fn(Arc<dyn Storage>, u64) -> io::Result<Store> + Send + Syn
 #[derive(Clone)]
 pub(super) struct Settings {
     open_store: Arc<OpenStore>,
+    pub(super) service_name: &'static str,
     pub(super) command_version: u8,
     pub(super) nodes: usize,
     pub(super) spare_nodes: usize,
@@ -75,6 +76,7 @@ impl<S: Service> Simulation<S> {
             open_store: Arc::new(move |storage, split_bytes| {
                 Store::new(Arc::new(service()), storage, split_bytes)
             }),
+            service_name: S::name(),
             command_version: S::VERSION,
             nodes: 3,
             spare_nodes: 0,

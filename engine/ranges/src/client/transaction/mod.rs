@@ -45,7 +45,7 @@ impl<S: Service> Transaction<S> {
         key: impl AsRef<[u8]>,
         query: S::Query,
     ) -> impl Future<Output = Result<S::Reply, Error<S::Error>>> {
-        let step = only_step(Client::<S>::queries([(key, query)]));
+        let step = only_step(self.client.queries([(key, query)]));
         let read = step.map(|(step, class)| self.read_key(step, class));
         async move {
             let reply = read.map_err(|failure| self.fail(failure))?.await.map_err(decode_error)?;
@@ -84,7 +84,7 @@ impl<S: Service> Transaction<S> {
         query: S::Query,
         limit: usize,
     ) -> Result<Page<S::Reply>, ScanError<S::Error>> {
-        let request = Client::<S>::encode_scan(range.into(), &query, limit);
+        let request = self.client.encode_scan(range.into(), &query, limit);
         self.scan_in(Order::Ascending, request).await
     }
 
@@ -98,14 +98,14 @@ impl<S: Service> Transaction<S> {
         query: S::Query,
         limit: usize,
     ) -> Result<Page<S::Reply>, ScanError<S::Error>> {
-        let request = Client::<S>::encode_scan(range.into(), &query, limit);
+        let request = self.client.encode_scan(range.into(), &query, limit);
         self.scan_in(Order::Descending, request).await
     }
 
     /// Issues a command, which is applied at the commit. Its reply is dropped. If the service
     /// rejects it, the transaction fails, and the error's position counts the run's commands.
     pub fn write(&self, key: impl AsRef<[u8]>, command: S::Command) {
-        let step = only_step(Client::<S>::commands(None, [(key, command)]));
+        let step = only_step(self.client.commands(None, [(key, command)]));
         let run = &mut *lock(&self.run);
         if let Err(failure) = step.and_then(|(step, class)| run.add_command(step, class)) {
             run.fail(failure);

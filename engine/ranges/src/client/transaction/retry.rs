@@ -11,9 +11,9 @@ use super::Transaction;
 use super::run::{Footprint, Run};
 use crate::client::Client;
 use crate::client::pending::{Waitable, decode_error, decode_typed};
-use crate::codec::encode;
+use crate::codec::{Encoding, encode};
 use crate::error::{Error, Failure};
-use crate::limits::{DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
+use crate::limits::{REQUEST_BYTES_MAX, check_size};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
 use crate::router::{Goal, Operation, Output, Session, Submission};
@@ -26,7 +26,7 @@ type Outcome<T, S> = Result<T, Error<<S as Service>::Error>>;
 /// A caller's ID, with the functions that store and load the value of its closure.
 struct Identity<T> {
     id: RequestId,
-    encode: fn(&T) -> Result<Vec<u8>, Failure>,
+    encode: fn(&T, Encoding) -> Result<Vec<u8>, Failure>,
     decode: fn(&[u8]) -> Result<T, String>,
 }
 
@@ -113,7 +113,10 @@ async fn repeat<S: Service, T>(
         let mut run = std::mem::take(&mut *lock(&transaction.run));
         let draft = match (&identity, &result) {
             (Some(identity), Ok(outcome)) if run.failure.is_none() => {
-                draft::<S, T>(identity, outcome).map_err(|it| run.fail(it)).ok().flatten()
+                draft::<S, T>(identity, outcome, client.routers.encoding())
+                    .map_err(|it| run.fail(it))
+                    .ok()
+                    .flatten()
             }
             _ => None,
         };
@@ -164,20 +167,21 @@ async fn repeat<S: Service, T>(
 fn draft<S: Service, T>(
     identity: &Identity<T>,
     outcome: &Outcome<T, S>,
+    encoding: Encoding,
 ) -> Result<Option<Draft>, Failure> {
     Ok(match outcome {
-        Ok(value) => Some(Ok(vec![Some((identity.encode)(value)?.into())])),
+        Ok(value) => Some(Ok(vec![Some((identity.encode)(value, encoding)?.into())])),
         Err(Error::Rejected { position, error }) => {
-            let fault = Fault::Rejected(encode_result(error)?.into());
+            let fault = Fault::Rejected(encode_result(error, encoding)?.into());
             Some(Err(StepError { position: *position, fault }))
         }
         Err(Error::Failed(_)) => None,
     })
 }
 
-fn encode_result<T: Serialize>(value: &T) -> Result<Vec<u8>, Failure> {
+fn encode_result<T: Serialize>(value: &T, encoding: Encoding) -> Result<Vec<u8>, Failure> {
     let subject = "the result of the transaction";
-    let encoded = encode("result of the transaction", value, DEPTH_MAX)?;
+    let encoded = encode("result of the transaction", value, encoding)?;
     check_size(subject, encoded.len(), REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
     Ok(encoded)
 }

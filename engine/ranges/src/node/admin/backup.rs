@@ -86,7 +86,8 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
         let cut = take_cut(engine, self.timeout, false).await?;
         let numbers = || cut.groups().iter().map(|at| at.group.number());
         let last_number = numbers().fold(record.last_number, u64::max);
-        let manifest = Manifest::new(self.io.unix_ms(), self.io.service_version(), last_number);
+        let (service, version) = (self.io.service_name(), self.io.service_version());
+        let manifest = Manifest::new(self.io.unix_ms(), service, version, last_number);
         let reading = CutReading::new(&cut, engine.now());
         let mut pins = Pins { reading, engine };
         let renew = async |io: &I| reading.renew_now(io.engine()).await;

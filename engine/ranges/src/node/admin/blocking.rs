@@ -11,6 +11,7 @@ use std::{fs, io, thread};
 use autopilot::Record;
 use engine::{AdminStep, Bytes, GroupId, NodeId, Op};
 use futures_lite::future::block_on;
+use serde::de::DeserializeOwned;
 
 use super::procedures::{AdminIo, AdminProcedures};
 use super::record::Await;
@@ -18,7 +19,7 @@ use super::{Admin, AdminError, Config, Result};
 use crate::machine::Store;
 use crate::registry::RangeInfo;
 use crate::storage::{DiskStorage, MemoryStorage};
-use crate::wire::{Backlog, Query};
+use crate::wire::Query;
 
 const SCRATCH_CACHE_BYTES: u64 = 16 << 20;
 
@@ -44,12 +45,16 @@ impl Admin {
         block_on(self.procedures().retry(async || attempt()))
     }
 
-    pub(super) fn describe_ranges(&self) -> BTreeMap<GroupId, Option<RangeInfo>> {
+    pub(in crate::node) fn describe_ranges(&self) -> BTreeMap<GroupId, Option<RangeInfo>> {
         block_on(self.procedures().describe_ranges())
     }
 
-    pub(super) fn backlogs(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Option<Backlog>> {
-        block_on(self.procedures().ask_ranges(groups, &Query::Backlog))
+    pub(super) fn ask_ranges<T: DeserializeOwned>(
+        &self,
+        groups: &[GroupId],
+        query: &Query,
+    ) -> BTreeMap<GroupId, Option<T>> {
+        block_on(self.procedures().ask_ranges(groups, query))
     }
 
     pub(super) fn read_record(&self) -> Result<(u64, Record)> {
@@ -93,6 +98,10 @@ impl AdminIo for Admin {
 
     fn config(&self) -> &Config {
         &self.config
+    }
+
+    fn service_name(&self) -> &'static str {
+        self.service_name
     }
 
     fn service_version(&self) -> u8 {

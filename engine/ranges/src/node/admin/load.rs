@@ -136,7 +136,12 @@ impl BackupWriter {
         let spool = options.open(dir.join(SPOOL_FILE)).map_err(failed)?;
         Ok(Self {
             dir: directory,
-            manifest: Manifest::new(admin.unix_ms(), admin.service_version, FIRST_RANGE.number()),
+            manifest: Manifest::new(
+                admin.unix_ms(),
+                admin.service_name,
+                admin.service_version,
+                FIRST_RANGE.number(),
+            ),
             range_bytes,
             rest: Bounds::default(),
             spool: BufWriter::new(spool),

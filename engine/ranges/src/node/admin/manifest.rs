@@ -11,13 +11,15 @@ use super::{AdminError, Result};
 
 const FILE: &str = "manifest.json";
 const PARTIAL_FILE: &str = "manifest.partial";
-const FORMAT: u64 = 1;
+/// Format 1 has no named values, and no name of its service.
+const FORMAT: u64 = 2;
 
 /// The list of the ranges of a backup.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     format: u64,
     pub(super) unix_ms: u64,
+    pub(super) service: Option<String>,
     pub(super) service_version: u8,
     /// The highest group number that the cluster had used.
     pub(super) last_number: u64,
@@ -41,8 +43,9 @@ impl SavedRange {
 }
 
 impl Manifest {
-    pub(super) fn new(unix_ms: u64, service_version: u8, last_number: u64) -> Self {
-        Self { format: FORMAT, unix_ms, service_version, last_number, ranges: Vec::new() }
+    pub(super) fn new(unix_ms: u64, service: &str, service_version: u8, last_number: u64) -> Self {
+        let (service, ranges) = (Some(service.to_owned()), Vec::new());
+        Self { format: FORMAT, unix_ms, service, service_version, last_number, ranges }
     }
 
     /// Returns the highest group number that the cluster had used.
@@ -62,7 +65,9 @@ impl Manifest {
     fn parse(text: &[u8]) -> Result<Self, String> {
         let malformed = |error| format!("it is malformed ({error}); use another copy");
         let value: serde_json::Value = serde_json::from_slice(text).map_err(malformed)?;
-        if let Some(format) = value["format"].as_u64().filter(|format| *format != FORMAT) {
+        if let Some(format) =
+            value["format"].as_u64().filter(|format| !(1..=FORMAT).contains(format))
+        {
             return Err(format!("it has format {format}, not {FORMAT}; upgrade this node"));
         }
         let manifest: Self = serde_json::from_value(value).map_err(malformed)?;
@@ -104,23 +109,29 @@ mod tests {
     use super::*;
 
     const FIXTURE: &str = concat!(
+        r#"{"format":2,"unix_ms":5,"service":"Bank","service_version":6,"last_number":7,"#,
+        r#""ranges":[{"group":2,"bytes":8,"crc32c":9}]}"#
+    );
+    const FORMAT_1: &str = concat!(
         r#"{"format":1,"unix_ms":5,"service_version":6,"last_number":7,"#,
         r#""ranges":[{"group":2,"bytes":8,"crc32c":9}]}"#
     );
 
     #[test]
     fn the_format_is_stable() {
-        let (dir, mut manifest) = (tempfile::tempdir().unwrap(), Manifest::new(5, 6, 7));
+        let (dir, mut manifest) = (tempfile::tempdir().unwrap(), Manifest::new(5, "Bank", 6, 7));
         manifest.ranges.push(SavedRange { group: 2, bytes: 8, crc32c: 9 });
         manifest.write(&LocalFiles, dir.path()).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("manifest.json")).unwrap(), FIXTURE);
         assert_eq!(Manifest::read(&LocalFiles, dir.path()).unwrap(), manifest);
+        let old = Manifest { format: 1, service: None, ..manifest };
+        assert_eq!(Manifest::parse(FORMAT_1.as_bytes()), Ok(old));
     }
 
     #[test]
     fn a_later_format_is_told_from_corruption() {
         let error = |text: &str| Manifest::parse(text.as_bytes()).unwrap_err();
-        assert!(error(r#"{"format":2}"#).contains("upgrade"));
+        assert!(error(r#"{"format":3}"#).contains("upgrade"));
         assert!(error(&FIXTURE[..40]).contains("malformed"));
         assert!(error(&FIXTURE.replace(":7", ":1")).contains("out of range"));
     }

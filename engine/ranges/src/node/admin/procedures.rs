@@ -38,6 +38,9 @@ pub trait AdminIo {
     /// Returns the node's settings.
     fn config(&self) -> &Config;
 
+    /// Returns the node's [`Service::name`](crate::Service::name).
+    fn service_name(&self) -> &'static str;
+
     /// Returns the node's [`Service::VERSION`](crate::Service::VERSION).
     fn service_version(&self) -> u8;
 

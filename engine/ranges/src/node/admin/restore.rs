@@ -115,6 +115,14 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
     fn verify(&self, dir: &Path) -> Result<(Manifest, Vec<GroupId>)> {
         self.io.check_caller()?;
         let (manifest, mut bounds) = (Manifest::read(self.files(), dir)?, Vec::new());
+        let own = self.io.service_name();
+        if let Some(service) = manifest.service.as_ref().filter(|service| *service != own) {
+            let cause = format!(
+                "it has the service {service:?}, and this node runs {own:?}; use another backup, \
+                 or return the old name from `Service::name`"
+            );
+            return Err(AdminError::backup(dir, cause));
+        }
         if manifest.service_version > self.io.service_version() {
             return Err(outdated(self.view().node(), manifest.service_version));
         }

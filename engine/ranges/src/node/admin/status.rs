@@ -15,7 +15,7 @@ use crate::bounds::HOME;
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
 use crate::registry::local_warnings;
-use crate::wire::{self, Backlog, Query};
+use crate::wire::{self, Backlog, Query, Unnamed};
 
 /// A cluster as one node sees it. Its parts are not read at one instant, so during a split or a
 /// merge the ranges may overlap or leave a gap. `Display` prints a line for each node and range.
@@ -88,6 +88,13 @@ pub struct RangeStatus {
     /// How long its oldest due timer or message has waited, in milliseconds.
     #[serde(default)]
     pub overdue_ms: u64,
+    /// Its rows without the names of fields and variants: those that release 0.1.4 has
+    /// [stored](crate::Rows::store), and all that were [put](crate::Rows::put) or loaded.
+    #[serde(default)]
+    pub unnamed_rows: u64,
+    /// The same, of its timers, messages and failed commands.
+    #[serde(default)]
+    pub unnamed_commands: u64,
 }
 
 /// The comparison of one range's replicas.
@@ -124,9 +131,17 @@ impl Admin {
         let record = self.read_record().ok().map(|(_, record)| record);
         let ranges = self.describe_ranges();
         let led = ranges.iter().filter(|(_, info)| info.is_some()).map(|(group, _)| *group);
-        let mut backlogs = self.backlogs(&Vec::from_iter(led));
+        let led = Vec::from_iter(led);
+        let mut backlogs = self.ask_ranges(&led, &Query::Backlog);
+        let mut unnamed = self.ask_ranges(&led, &Query::Unnamed);
         let describe = |(group, info)| {
-            self.range_status(group, info, backlogs.remove(&group).flatten().unwrap_or_default())
+            let backlog = backlogs.remove(&group).flatten().unwrap_or_default();
+            self.range_status(
+                group,
+                info,
+                backlog,
+                unnamed.remove(&group).flatten().unwrap_or_default(),
+            )
         };
         let mut ranges = Vec::from_iter(ranges.into_iter().filter_map(describe));
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
@@ -192,6 +207,7 @@ impl Admin {
         group: GroupId,
         of_leader: Option<RangeInfo>,
         Backlog { timers, messages, failed_commands, overdue_ms }: Backlog,
+        unnamed: Unnamed,
     ) -> Option<RangeStatus> {
         let view = self.client.view();
         let voters = view.with_group(group, GroupSpec::clone)?.replicas;
@@ -214,6 +230,8 @@ impl Admin {
             messages,
             failed_commands,
             overdue_ms,
+            unnamed_rows: unnamed.rows,
+            unnamed_commands: unnamed.timers + unnamed.messages + unnamed.failed_commands,
         })
     }
 
@@ -313,6 +331,11 @@ impl fmt::Display for Status {
                 }
             }
             writeln!(f)?;
+        }
+        let total = |count: fn(&RangeStatus) -> u64| self.ranges.iter().map(count).sum::<u64>();
+        let (rows, commands) = (total(|it| it.unnamed_rows), total(|it| it.unnamed_commands));
+        if rows + commands > 0 {
+            writeln!(f, "stored without names: {rows} rows, {commands} commands")?;
         }
         match &self.last_backup {
             Some(LastBackup { node, age_seconds, directory }) => {

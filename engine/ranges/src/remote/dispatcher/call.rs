@@ -10,7 +10,9 @@ use bytes::Bytes;
 use crate::client::inbox::Caller;
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
-use crate::remote::messages::{Body, COMMIT_AT_VERSION, Footprint, Input, Reply, Status};
+use crate::remote::messages::{
+    Body, COMMIT_AT_VERSION, Footprint, Input, NAMED_VERSION, Reply, Status,
+};
 use crate::request_id::RequestId;
 use crate::router::{Goal, Operation, Output, Source, Submission, Until, Waiting};
 use crate::spans::Order;
@@ -40,6 +42,7 @@ pub(super) struct Call {
     /// For a commit under an own ID: its last key, which can have the receipt.
     receipt_key: Option<Bytes>,
     is_write: bool,
+    is_named: bool,
     is_in_doubt: bool,
     /// Its body has been replaced with a fence.
     is_fence: bool,
@@ -57,7 +60,7 @@ pub(super) enum Next {
 
 impl Call {
     pub(super) fn new(operation: Operation, caller: Caller, timeout_ms: u64, now_ms: u64) -> Self {
-        let is_write = operation.is_write();
+        let (is_write, is_named) = (operation.is_write(), operation.class().is_named());
         let last_key = match &operation {
             Operation::Closure(submission) => submission.claims.last().map(|it| it.key().clone()),
             _ => None,
@@ -77,6 +80,7 @@ impl Call {
             id,
             receipt_key,
             is_write,
+            is_named,
             is_in_doubt,
             is_fence,
             deadline_ms,
@@ -128,8 +132,11 @@ impl Call {
         }
     }
 
-    /// Returns the oldest version of the protocol in which it can be repeated.
+    /// Returns the oldest version of the protocol in which it can be sent.
     pub(super) fn version_min(&self) -> u8 {
+        if self.is_named {
+            return NAMED_VERSION;
+        }
         let needs_key = self.is_in_doubt && matches!(self.body, Body::CommitAt(..));
         if needs_key { COMMIT_AT_VERSION } else { 0 }
     }

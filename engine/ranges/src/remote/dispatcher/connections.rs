@@ -59,6 +59,7 @@ struct Failures {
 pub(super) struct Connections {
     seeds: usize,
     token: String,
+    service: &'static str,
     /// Spreads the connections and retries of different clients.
     nonce: u64,
     by_number: BTreeMap<u64, Connection>,
@@ -70,9 +71,9 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(seeds: usize, token: String, nonce: u64) -> Self {
+    pub(super) fn new(seeds: usize, (token, service): (String, &'static str), nonce: u64) -> Self {
         let (by_number, last_number, failures, cluster, leaders) = Default::default();
-        Self { seeds, token, nonce, by_number, last_number, failures, cluster, leaders }
+        Self { seeds, token, service, nonce, by_number, last_number, failures, cluster, leaders }
     }
 
     pub(super) fn output(&mut self, number: u64) -> Option<&mut Vec<u8>> {
@@ -232,7 +233,8 @@ impl Connections {
 
     fn add(&mut self, target: Target, now_ms: u64) -> u64 {
         let mut output = PREFACE.to_vec();
-        messages::append(&mut output, &Hello { version: VERSION, token: self.token.clone() });
+        let (token, service) = (self.token.clone(), Some(self.service.to_owned()));
+        messages::append(&mut output, &Hello { version: VERSION, token, service });
         let (routes, reply_due_ms) = (Arc::default(), Some(now_ms + OPEN_TIMEOUT_MS));
         let connection =
             Connection { target, output, status: None, routes, ping_ms: now_ms, reply_due_ms };

@@ -18,8 +18,8 @@ use self::cancellations::Cancellations;
 use self::connections::Connections;
 use self::contexts::{Contexts, Place};
 use super::messages::{
-    self, Body, CALL_BYTES_MAX, Context, Header, Member, REPLY_BYTES_MAX, Refusal, Reply, ToClient,
-    ToNode,
+    self, Body, CALL_BYTES_MAX, Context, Header, Member, NAMED_VERSION, REPLY_BYTES_MAX, Refusal,
+    Reply, ToClient, ToNode,
 };
 use crate::client::inbox::Inbox;
 use crate::error::Failure;
@@ -85,11 +85,12 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Takes the number of addresses that the client was given. `nonce` must be random.
+    /// Takes the number of addresses that the client was given, and the name of its service.
+    /// `nonce` must be random.
     #[must_use]
-    pub fn new(seeds: usize, token: String, nonce: u128) -> Self {
+    pub fn new(seeds: usize, token: String, service: &'static str, nonce: u128) -> Self {
         Self {
-            connections: Connections::new(seeds, token, nonce as u64),
+            connections: Connections::new(seeds, (token, service), nonce as u64),
             contexts: Contexts::default(),
             cancellations: Cancellations::default(),
             unsent: Vec::new(),
@@ -104,6 +105,9 @@ impl Dispatcher {
 
     /// Takes new operations from `inbox`, and handles the timers that are due.
     pub fn poll(&mut self, inbox: &Inbox, now_ms: u64) -> Vec<Action> {
+        if self.is_connected() {
+            inbox.set_has_old_peers(self.connections.common_version() < NAMED_VERSION);
+        }
         let operations = inbox.take();
         // In this order, it learns of every departure that precedes one of the operations.
         if inbox.take_departures() {

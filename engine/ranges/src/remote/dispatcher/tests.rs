@@ -28,7 +28,7 @@ struct Remote {
 impl Remote {
     fn new(versions: [u8; 2]) -> Self {
         let (client, inbox) = Client::detached(TIMEOUT);
-        let dispatcher = Dispatcher::new(2, String::new(), 5);
+        let dispatcher = Dispatcher::new(2, String::new(), "KeyValue", 5);
         let mut remote = Self { client, inbox, dispatcher, now_ms: 0 };
         remote.dispatcher.poll(&remote.inbox, 0);
         for (node, version) in (1..).zip(versions) {

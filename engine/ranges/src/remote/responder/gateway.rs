@@ -1,6 +1,7 @@
 //! The state that the connections of one node share.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,12 +12,14 @@ use super::admission::Classify;
 use crate::bounds::KeyRange;
 use crate::client::inbox::Reply;
 use crate::client::{Client, Encoded, Role};
+use crate::codec::Encoding;
 use crate::registry::Registry;
 use crate::remote::access::{Denial, Origin, admit};
-use crate::remote::messages::{Cluster, Member, Routes, Status, VERSION};
+use crate::remote::messages::{Cluster, Member, NAMED_VERSION, Routes, Status, VERSION};
 use crate::router::millis;
-use crate::service::Service;
+use crate::service::{Service, convert_failed};
 use crate::sync::lock;
+use crate::wire::Failed;
 
 /// Collecting the routes visits every range, so all connections share the result for this long.
 const ROUTES_AGE_MS_MAX: u64 = 250;
@@ -27,7 +30,9 @@ type Locate = dyn Fn(&NodeSpec) -> Option<Member> + Send + Sync;
 /// A node's routers, tokens and routes, for its remote clients.
 pub struct Gateway {
     submit: Box<Submit>,
+    service: &'static str,
     classify: Classify,
+    convert_failed: fn(&mut Failed, Encoding) -> bool,
     registry: Arc<Registry>,
     retention_ms: u64,
     tokens: Vec<(String, Role)>,
@@ -47,7 +52,9 @@ impl Gateway {
     ) -> Self {
         Self {
             submit: Box::new(move |operation, timeout| client.push(operation, timeout)),
+            service: S::name(),
             classify: Client::<S>::classify,
+            convert_failed: convert_failed::<S>,
             registry,
             retention_ms: millis(retention),
             tokens,
@@ -72,9 +79,33 @@ impl Gateway {
         admit(&self.tokens, token.as_bytes(), origin)
     }
 
+    /// Refuses the client of another service. One of release 0.1.4 names none.
+    pub(super) fn check_service(&self, name: Option<&str>, client: IpAddr) -> Result<(), String> {
+        let own = self.service;
+        match name {
+            Some(name) if name != own => Err(format!(
+                "the node runs the service {own:?}, and the client is for {name:?}; connect to \
+                 another cluster, or give both the same `Service::name`"
+            )),
+            Some(_) => Ok(()),
+            None => {
+                tracing::warn!(
+                    %client,
+                    "a client of release 0.1.4 has connected; upgrade it before a type changes"
+                );
+                Ok(())
+            }
+        }
+    }
+
+    /// Converts a failed command for a client of release 0.1.4.
+    pub(super) fn remove_names(&self, failed: &mut Failed) {
+        (self.convert_failed)(failed, Encoding::POSITIONAL);
+    }
+
     pub(super) fn status(&self, view: &NodeView, Clocks { now_ms, unix_ms }: Clocks) -> Status {
         Status {
-            version: VERSION,
+            version: if view.has_old_peers() { NAMED_VERSION - 1 } else { VERSION },
             node: view.node().0,
             cluster: Cluster { id: view.cluster_id(), uuid: view.cluster_uuid() },
             unix_ms: self.registry.agreement().time(now_ms, unix_ms).unwrap_or(unix_ms),

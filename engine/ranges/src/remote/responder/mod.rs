@@ -20,7 +20,7 @@ pub use self::gateway::Gateway;
 use super::access::Origin;
 use super::messages::{
     self, Body, CALL_BYTES_MAX, Context, FORBIDDEN_VERSION, HELLO_BYTES_MAX, Header, Hello,
-    PREFACE, REPLY_BYTES_MAX, Refusal, Reply, Routes, ToClient, ToNode,
+    NAMED_VERSION, PREFACE, REPLY_BYTES_MAX, Refusal, Reply, Routes, ToClient, ToNode,
 };
 use crate::client::{Role, inbox};
 use crate::error::{Error, Failure};
@@ -215,8 +215,9 @@ impl Responder {
             Stage::Preface => Err("this port is for `ranges::remote::connect`".to_owned()),
             Stage::Hello => {
                 let hello = messages::take(input, HELLO_BYTES_MAX)?;
-                let Some(Hello { version, token }) = hello else { return Ok(None) };
+                let Some(Hello { version, token, service }) = hello else { return Ok(None) };
                 self.role = self.gateway.admit(&token, self.origin).map_err(|it| it.to_string())?;
+                self.gateway.check_service(service.as_deref(), self.address)?;
                 (self.stage, self.version) = (Stage::Open, version);
                 Ok(Some(true))
             }
@@ -321,7 +322,12 @@ impl Responder {
                 self.snapshots.insert(ticket, cut);
                 Reply::Snapshot
             }
-            Output::Failures(items) => Reply::Failures(items),
+            Output::Failures(mut items) => {
+                if self.version < NAMED_VERSION {
+                    items.iter_mut().for_each(|(_, _, failed)| self.gateway.remove_names(failed));
+                }
+                Reply::Failures(items)
+            }
         }
     }
 }

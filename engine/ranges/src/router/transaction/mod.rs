@@ -426,6 +426,7 @@ impl From<StepError> for Error<Bytes> {
                 Failure::TooLarge(or(text, "a key, name, value or reply is too large"))
             }
             Fault::Backlog(text) => Failure::Backlog(or(text, "too many messages are waiting")),
+            Fault::TooNew(text) => Failure::TooNew(or(text, "a node lacks this command or query")),
             Fault::NoTime => Failure::unexpected_reply(),
         })
     }

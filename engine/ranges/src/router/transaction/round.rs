@@ -126,7 +126,7 @@ impl Transaction<'_> {
         let calls = groups.into_iter().map(|claims| Call { claims, is_commit: false });
         let mut round = Vec::from_iter(calls.map(|call| self.with_request(call)));
         let binding = self.receipt.as_ref().and_then(|receipt| receipt.binding(&self.commit_key));
-        round.extend(binding.map(|it| (Call { claims: Vec::new(), is_commit: false }, it.into())));
+        round.extend(binding.map(|it| (Call { claims: Vec::new(), is_commit: false }, it)));
         if round.is_empty() && !self.is_only_locking {
             round.push(self.with_request(Call { claims: deferred, is_commit: true }));
         }
@@ -137,7 +137,8 @@ impl Transaction<'_> {
         let (attempt, commit_key) = (self.attempt, self.commit_key.clone());
         let entries = call.claims.iter().map(|index| &self.claims[*index]);
         let receipt = self.receipt.as_ref().filter(|_| call.is_commit);
-        let request = if self.has_one_key {
+        let fingerprint = receipt.and_then(|receipt| receipt.fingerprint);
+        let request: Typed<_> = if self.has_one_key {
             let steps = entries.flat_map(|entry| entry.claim.steps()).collect();
             let receipt = receipt.map(|receipt| (receipt.id, Vec::new()));
             Run { receipt, ..Run::alone(attempt, steps) }.into()
@@ -152,7 +153,7 @@ impl Transaction<'_> {
             let claims = entries.map(|entry| entry.to_claim()).collect();
             Part { attempt, commit_key, claims, commit }.into()
         };
-        (call, request)
+        (call, request.with_fingerprint(fingerprint))
     }
 
     fn record(&mut self, call: &Call, answer: Answer) -> Result<Event, Failure> {

@@ -104,6 +104,10 @@ impl AdminIo for SlowSteps {
         self.0.config()
     }
 
+    fn service_name(&self) -> &'static str {
+        self.0.service_name()
+    }
+
     fn service_version(&self) -> u8 {
         self.0.service_version()
     }

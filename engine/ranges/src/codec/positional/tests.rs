@@ -4,7 +4,10 @@ use std::net::Ipv4Addr;
 use serde::Deserialize;
 
 use super::*;
+use crate::codec::{self, decode};
 use crate::limits::FORMAT_1_DEPTH_MAX;
+
+const BOTH: [codec::Encoding; 2] = [codec::Encoding::POSITIONAL, codec::Encoding::Named];
 
 /// Has every kind of container.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -51,14 +54,25 @@ fn every_container_is_one_level_in_both_directions() {
     ];
     for (levels, wrap) in kinds {
         let deepest = (0..DEPTH_MAX / levels).fold(Nest::End, |it, _| wrap(it));
-        let bytes = encode("row", &deepest, DEPTH_MAX).unwrap();
+        let [bytes, named] = BOTH.map(|encoding| codec::encode("row", &deepest, encoding).unwrap());
         assert_eq!(bytes, postcard::to_stdvec(&deepest).unwrap());
-        assert_eq!(decode::<Nest>("row", &bytes, DEPTH_MAX).unwrap(), deepest);
+        for bytes in [&bytes, &named] {
+            assert_eq!(decode::<Nest>("row", bytes, DEPTH_MAX).unwrap(), deepest);
+        }
 
         let deeper = Nest::Newtype(deepest.into());
-        let bytes = postcard::to_stdvec(&deeper).unwrap();
-        assert!(matches!(encode("row", &deeper, DEPTH_MAX), Err(CodecError::TooDeep(_))));
-        assert!(matches!(decode::<Nest>("row", &bytes, DEPTH_MAX), Err(CodecError::TooDeep(_))));
+        for encoding in BOTH {
+            assert!(matches!(codec::encode("row", &deeper, encoding), Err(CodecError::TooDeep(_))));
+        }
+        let (mark, body) = named.split_at(codec::named::MARK.len());
+        for bytes in
+            [postcard::to_stdvec(&deeper).unwrap(), [mark, b"\xa1\x67Newtype", body].concat()]
+        {
+            assert!(matches!(
+                decode::<Nest>("row", &bytes, DEPTH_MAX),
+                Err(CodecError::TooDeep(_))
+            ));
+        }
     }
 }
 
@@ -66,7 +80,7 @@ fn every_container_is_one_level_in_both_directions() {
 fn scalars_have_the_bytes_of_postcard() {
     let scalars = Nest::Scalars(u128::MAX, 'é', "a".into(), "b".into(), Ipv4Addr::LOCALHOST);
     let value = (scalars, None::<u8>, (), -1.5_f64);
-    let bytes = encode("row", &value, DEPTH_MAX).unwrap();
+    let bytes = codec::encode("row", &value, codec::Encoding::POSITIONAL).unwrap();
     assert_eq!(bytes, postcard::to_stdvec(&value).unwrap());
     assert_eq!(decode("row", &bytes, DEPTH_MAX).ok(), Some(value));
 }
@@ -83,7 +97,8 @@ fn the_outcome_of_a_deep_value_depends_only_on_its_depth() {
         let bytes = [vec![1; depth], vec![0]].concat();
         let round_trip = with_enough_stack(|| {
             let list = decode::<List>("row", &bytes, FORMAT_1_DEPTH_MAX);
-            Ok(list.and_then(|list| encode("row", &list, FORMAT_1_DEPTH_MAX)).ok())
+            let encoding = codec::Encoding::Positional { depth_max: FORMAT_1_DEPTH_MAX };
+            Ok(list.and_then(|list| codec::encode("row", &list, encoding)).ok())
         });
         assert!(round_trip.unwrap() == fits.then_some(bytes), "{depth}");
     }
