@@ -21,8 +21,8 @@ use server_common::http::listener::KeepOpen;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
-use super::error::{HttpError, json_response, to_json};
-use super::input::parse_json;
+use super::error::{HttpError, json_response};
+use super::json::{Style, text_of};
 use super::{Shared, blocking};
 
 /// A call that has sent nothing for this long sends an empty line.
@@ -162,7 +162,8 @@ fn change_placement(admin: &Admin, changes: &[String]) -> crate::Result<Value> {
 pub(super) async fn status<S: Service>(
     State(shared): State<Arc<Shared<S>>>,
 ) -> Result<Response, HttpError> {
-    json_response(&blocking(move || shared.admin.status()).await?.map_err(unavailable)?)
+    let status = blocking(move || shared.admin.status()).await?.map_err(unavailable)?;
+    json_response(&status, Style::default())
 }
 
 pub(super) fn unavailable(error: AdminError) -> HttpError {
@@ -176,7 +177,9 @@ pub(super) async fn call<S: Service>(
     ConnectInfo(caller): ConnectInfo<SocketAddr>,
     body: Body,
 ) -> Result<Response, HttpError> {
-    let fields: Option<Value> = parse_json("body", &shared.admission.read_body(body).await?)?;
+    let body = shared.admission.read_body(body).await?;
+    let fields: Option<Value> = serde_json::from_slice(text_of(&body))
+        .map_err(|error| HttpError::malformed(format!("invalid body: {error}")))?;
     let tagged = Map::from_iter([(name, fields.unwrap_or_else(|| json!({})))]);
     let call: AdminCall = serde_json::from_value(tagged.into()).map_err(HttpError::malformed)?;
     let permit = Arc::clone(&shared.admin_calls).try_acquire_owned();
@@ -198,8 +201,9 @@ pub(super) async fn call<S: Service>(
             timeout(KEEPALIVE_INTERVAL, lines.recv()).await.map_or(Some(None), |it| it.map(Some));
         line.map(|line| (line, lines))
     });
-    let text =
-        |line: Option<Line>| line.and_then(|it| to_json(&it).ok()).unwrap_or_default() + "\n";
+    let text = |line: Option<Line>| {
+        line.and_then(|it| serde_json::to_string(&it).ok()).unwrap_or_default() + "\n"
+    };
     let body =
         Body::from_stream(stream::once(first).chain(later).map(text).map(Ok::<_, Infallible>));
     let status = if has_failed { StatusCode::CONFLICT } else { StatusCode::OK };

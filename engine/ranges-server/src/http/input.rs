@@ -9,7 +9,6 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{StatusCode, Uri};
 use futures_lite::StreamExt as _;
 use percent_encoding::percent_decode_str;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use server_common::values::parse_duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -87,18 +86,6 @@ impl Admission {
             Err(HttpError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message))
         })
     }
-}
-
-/// No text counts as `null`, which is the form of a unit type. Nesting is limited to 128 levels.
-pub(super) fn parse_json<T: DeserializeOwned>(subject: &str, text: &[u8]) -> Result<T, HttpError> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    if text.trim_ascii().is_empty() {
-        let missing =
-            |_| HttpError::malformed(format!("the {subject} is missing; send it as JSON"));
-        return serde_json::from_slice(b"null").map_err(missing);
-    }
-    serde_json::from_slice(text)
-        .map_err(|it| HttpError::malformed(format!("invalid {subject}: {it}")))
 }
 
 /// A key in JSON: text if it is UTF-8, and otherwise a list of bytes. Requests may use either.
@@ -180,7 +167,6 @@ impl Parameters {
 mod tests {
     use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
     use proptest::prelude::*;
-    use serde_json::Value;
 
     use super::*;
 
@@ -193,7 +179,7 @@ mod tests {
             let parameters = Parameters::parse(&uri, &["start"]).unwrap();
             prop_assert_eq!(parameters.bytes("start"), Some(&key[..]));
             let json = serde_json::to_vec(&Key::from(key.clone())).unwrap();
-            let parsed: Key = parse_json("key", &json).unwrap();
+            let parsed: Key = serde_json::from_slice(&json).unwrap();
             prop_assert_eq!(parsed.as_ref(), &key[..]);
         }
 
@@ -204,14 +190,8 @@ mod tests {
             let uri: Uri = format!("/v1/write/a?{query}").parse().unwrap();
             match Parameters::parse(&uri, &["wait"]).and_then(|it| it.duration("wait")) {
                 Ok(wait) => prop_assert!(wait <= Some(WAIT_MAX)),
-                Err(error) => prop_assert_eq!(&error.body()["error"], "malformed"),
+                Err(error) => prop_assert!(error.to_json().contains(r#""error":"malformed""#)),
             }
         }
-    }
-
-    #[test]
-    fn deep_nesting_is_refused() {
-        let error = parse_json::<Value>("command", &[b'['; 1 << 20]).unwrap_err();
-        assert!(error.body()["message"].as_str().unwrap().contains("recursion limit"));
     }
 }

@@ -7,6 +7,7 @@ mod data;
 mod error;
 mod health;
 mod input;
+mod json;
 mod page;
 mod replies;
 

@@ -17,7 +17,8 @@ use http_body::{Frame, SizeHint};
 use ranges::Failure;
 use serde::Serialize;
 
-use super::error::{HttpError, lacks_json};
+use super::error::{HttpError, unfit};
+use super::json::Style;
 
 const READS_BYTES_MAX: usize = 128 << 20;
 /// A write has been applied before its size is known, so slow readers must not cost its reply.
@@ -79,15 +80,18 @@ impl<T: AsRef<[u8]>> Drop for Counted<T> {
 }
 
 /// The reply to a read while it is being written. It fails early if the budget has no room.
-pub(super) struct ReplyWriter(Counted<Vec<u8>>);
+pub(super) struct ReplyWriter {
+    text: Counted<Vec<u8>>,
+    style: Style,
+}
 
 impl ReplyWriter {
-    pub(super) fn new(budget: &Arc<ReplyBudget>) -> Self {
-        Self(Counted::new(Vec::new(), budget))
+    pub(super) fn new(budget: &Arc<ReplyBudget>, style: Style) -> Self {
+        Self { text: Counted::new(Vec::new(), budget), style }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.bytes.len()
+        self.text.bytes.len()
     }
 
     /// Appends `before`, the value as JSON in one line, and `after`.
@@ -98,8 +102,10 @@ impl ReplyWriter {
         after: &str,
     ) -> Result<(), HttpError> {
         self.append_text(before)?;
-        serde_json::to_writer(&mut *self, value)
-            .map_err(|error| if error.is_io() { overloaded() } else { lacks_json(&error) })?;
+        self.style.write(&mut *self, value).map_err(|error| match error.is_io() {
+            true => overloaded(),
+            false => Failure::Malformed(unfit("reply", &error)).into(),
+        })?;
         self.append_text(after)
     }
 
@@ -109,14 +115,14 @@ impl ReplyWriter {
 
     /// Returns the reply, which [`limit`] counts from then on.
     pub(super) fn finish(mut self) -> Bytes {
-        self.0.budget.bytes.fetch_sub(self.len(), Relaxed);
-        std::mem::take(&mut self.0.bytes).into_boxed_slice().into()
+        self.text.budget.bytes.fetch_sub(self.len(), Relaxed);
+        std::mem::take(&mut self.text.bytes).into_boxed_slice().into()
     }
 }
 
 impl io::Write for ReplyWriter {
     fn write(&mut self, more: &[u8]) -> io::Result<usize> {
-        let Counted { bytes, budget } = &mut self.0;
+        let Counted { bytes, budget } = &mut self.text;
         if bytes.len() + more.len() > SMALL_BYTES && !budget.admits(bytes.len(), READS_BYTES_MAX) {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }

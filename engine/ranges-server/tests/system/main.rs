@@ -8,6 +8,7 @@ mod dev;
 mod event_source;
 mod expiry;
 mod extensions;
+mod json;
 mod limits;
 mod node;
 mod scans;

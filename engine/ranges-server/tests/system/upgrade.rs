@@ -1,14 +1,16 @@
 //! A rolling upgrade under load and kills.
 
+mod client;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{env, fs, thread};
 
 use tempfile::TempDir;
 use test_support::ports::port_with;
@@ -115,8 +117,18 @@ fn an_upgrade_under_kills_loses_no_write_and_admits_no_node_without_the_secret()
         let (load, base) = (Arc::clone(&cluster.load), cluster.url(node, ""));
         thread::spawn(move || load.write(node, &base))
     });
+    let addresses = [1, 2, 3].map(|node| cluster.address(node, 0).to_string()).join(",");
+    let old_client = env::var_os("OLD_BIN_DIR").map(|dir| {
+        let mut command = Command::new(Path::new(&dir).join("upgrade_client"));
+        command.arg(&addresses).stdin(Stdio::piped()).spawn().unwrap()
+    });
+    let load = Arc::clone(&cluster.load);
+    let new_client = thread::spawn(move || client::run(&addresses, "new", &load.stop));
     let _processes = Upgrade::run(&mut cluster, PROGRAM);
+    cluster.wait_for_writes(&[1, 2, 3]);
     cluster.load.stop.store(true, Relaxed);
+    assert!(old_client.is_none_or(|mut client| client.wait().unwrap().success()));
+    assert!(new_client.join().unwrap() > 0);
     writers.into_iter().for_each(|writer| writer.join().unwrap());
 
     for (node, acknowledged) in (1..).zip(&cluster.load.acknowledged) {
