@@ -11,6 +11,7 @@ use std::{io, thread};
 use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, ValueType};
 
 use super::directory::{Directory, table_files};
+use super::empty_spans::EmptySpans;
 use super::errors::{copy, describe, is_bad_read};
 use super::garbage::{Purge, Skipped};
 use super::manifest::{self, Manifest, Stamp};
@@ -55,6 +56,7 @@ pub(super) struct Database {
     /// Locked while the tables change, and before `current`.
     manifest: Mutex<Stamp>,
     skipped: Mutex<Skipped>,
+    empty_spans: EmptySpans,
     /// The versions that the flushing thread drops for a thread that must not block.
     retired: Mutex<Vec<Version>>,
     /// The error of a table whose whole file is missing or unreadable.
@@ -109,6 +111,7 @@ impl Database {
             current: RwLock::new((Arc::new(Version::new(tables, clears)), next)),
             manifest: Mutex::new(stamp),
             skipped: Mutex::default(),
+            empty_spans: EmptySpans::default(),
             retired: Mutex::default(),
             lost_file: Mutex::default(),
             repair: Mutex::new(repairs.pop()),
@@ -118,6 +121,19 @@ impl Database {
 
     pub(super) fn files(&self) -> &Arc<Files> {
         &self.files
+    }
+
+    pub(super) fn empty_spans(&self) -> &EmptySpans {
+        &self.empty_spans
+    }
+
+    /// Call it before a hole is removed, which may change the values of its keys without a batch.
+    /// It skips a sequence number, so that no older snapshot uses what later ones find there.
+    pub(super) fn forget_empty_spans(&self) {
+        let mut state = lock(&self.state);
+        self.empty_spans.clear();
+        state.next += 1;
+        write_lock(&self.current).1 = state.next;
     }
 
     pub(super) fn memtable_bytes_max(&self) -> u64 {
@@ -190,12 +206,14 @@ impl Database {
             keys.dedup();
             keys.into_iter().for_each(|key| insert(InternalValue::new_tombstone(key, seqno)));
         }
-        for (key, value) in changes {
+        for (key, value) in &changes {
             insert(match value {
                 Some(value) => InternalValue::from_components(key, value, seqno, ValueType::Value),
                 None => InternalValue::new_tombstone(key, seqno),
             });
         }
+        let puts = changes.iter().filter(|(_, value)| value.is_some());
+        self.empty_spans.note_puts(puts.map(|(key, _)| &key[..]));
         state.next += 1;
         let mut current = write_lock(&self.current);
         current.1 = state.next;
@@ -226,6 +244,11 @@ impl Database {
     pub(super) fn note_skipped(&self, first: &Slice, last: &Slice, entries: u64) {
         let purge = lock(&self.skipped).add(first, last, entries);
         purge.into_iter().for_each(|purge| self.request_purge(purge));
+    }
+
+    #[cfg(test)]
+    pub(super) fn skipped(&self) -> u64 {
+        lock(&self.skipped).0
     }
 
     /// Flushes the memtable, and then has compaction remove garbage.

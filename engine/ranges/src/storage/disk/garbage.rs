@@ -52,7 +52,7 @@ impl Purge {
 
 /// The dead entries that scans have passed over since the last purge.
 #[derive(Default)]
-pub(super) struct Skipped(u64);
+pub(super) struct Skipped(pub(super) u64);
 
 impl Skipped {
     /// The span that reaches the limit gets the purge, so the most costly one is the most likely.

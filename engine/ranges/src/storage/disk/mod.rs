@@ -7,6 +7,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `database`, `snapshot` | Writes, syncs and flushes; reads |
+//! | `scan`, `empty_spans` | The live pairs of a span, and the cache that spares it the tombstones |
 //! | `version`, `manifest` | The current memtables and tables, and the file that lists those |
 //! | `table`, `writer` | The library's files |
 //! | `recovery` | Opening the files |
@@ -17,6 +18,7 @@
 mod compaction;
 mod database;
 pub(super) mod directory;
+mod empty_spans;
 pub(super) mod errors;
 mod garbage;
 mod manifest;
@@ -26,6 +28,7 @@ mod recovery;
 mod repair;
 mod retained;
 mod salvage;
+mod scan;
 mod snapshot;
 pub(super) mod table;
 #[cfg(test)]
@@ -215,6 +218,7 @@ impl Storage for DiskStorage {
         };
         // Both the old and the new manifest are valid, so a failure stops nothing.
         database.change_tables(|tables| {
+            database.forget_empty_spans();
             tables.holes = std::mem::take(&mut tables.holes).into_iter().flat_map(rest).collect();
         })?;
         salvage::remove_kept(database.files().directory(), &database.current().0.tables.holes)

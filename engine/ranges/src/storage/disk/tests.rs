@@ -1,4 +1,5 @@
 mod damage;
+mod scans;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -206,8 +207,10 @@ fn scans_over_deleted_rows_have_them_purged() {
     load(&storage, 1, 30_000, 20);
     // This is too little garbage to be removed for its size.
     storage.write((0..3000).map(|number| (key(1, number), None)).collect()).unwrap();
+    // The scans of a snapshot from before a flush add no empty span, and so cannot jump.
+    let snapshot = storage.snapshot().unwrap();
+    storage.sync().unwrap();
     wait_for("the purge", || {
-        let snapshot = storage.snapshot().unwrap();
         (0..50).for_each(|_| {
             assert_eq!(snapshot.range(&[1], &[2]).next().unwrap().unwrap().0, key(1, 3000))
         });
