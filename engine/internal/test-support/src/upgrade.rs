@@ -22,6 +22,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Three nodes of a server, numbered from 1, with clients that keep writing.
 pub trait Nodes {
+    /// Whether the old program still starts on the data of a cluster that is wholly upgraded.
+    const CAN_ROLL_BACK: bool = true;
+
     /// Writes a node's configuration with these further lines, and returns the command to start it.
     fn command(&mut self, node: usize, program: &Path, settings: &str) -> Command;
 
@@ -63,7 +66,7 @@ pub struct Upgrade {
 impl Upgrade {
     /// Starts a cluster of the old program, and upgrades it to `new` with one restart of each node.
     /// Old and upgraded nodes are killed in between. The caller then checks that no write is lost.
-    pub fn run(nodes: &mut impl Nodes, new: &str) -> Self {
+    pub fn run<N: Nodes>(nodes: &mut N, new: &str) -> Self {
         let mut upgrade = Self {
             processes: [None, None, None],
             is_upgraded: [false; 3],
@@ -94,7 +97,8 @@ impl Upgrade {
         upgrade.rejoin(nodes, 1);
         upgrade.stop(nodes, 2, Process::kill);
         upgrade.assert_empty_nodes_are_refused(nodes, 2);
-        upgrade.assert_is_refused(nodes, 2, &upgrade.old);
+        let program = if N::CAN_ROLL_BACK { &upgrade.old } else { &upgrade.new };
+        upgrade.assert_is_refused(nodes, 2, program);
         upgrade.rejoin(nodes, 2);
         upgrade
     }

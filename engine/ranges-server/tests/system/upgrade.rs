@@ -14,6 +14,7 @@ use std::{env, fs, thread};
 
 use tempfile::TempDir;
 use test_support::ports::port_with;
+use test_support::process::die_with_thread;
 use test_support::upgrade::{Nodes, Upgrade};
 use test_support::wait::wait_for;
 
@@ -67,6 +68,9 @@ impl Drop for Cluster {
 }
 
 impl Nodes for Cluster {
+    /// Release 0.1.4 refuses a database that has applied a write set.
+    const CAN_ROLL_BACK: bool = false;
+
     fn command(&mut self, node: usize, program: &Path, settings: &str) -> Command {
         let data = self.data(node);
         let mut text = format!("cluster = 'upgrade'\ndata = {data:?}\ncores = 1\n{settings}");
@@ -120,6 +124,7 @@ fn an_upgrade_under_kills_loses_no_write_and_admits_no_node_without_the_secret()
     let addresses = [1, 2, 3].map(|node| cluster.address(node, 0).to_string()).join(",");
     let old_client = env::var_os("OLD_BIN_DIR").map(|dir| {
         let mut command = Command::new(Path::new(&dir).join("upgrade_client"));
+        die_with_thread(&mut command);
         command.arg(&addresses).stdin(Stdio::piped()).spawn().unwrap()
     });
     let load = Arc::clone(&cluster.load);
