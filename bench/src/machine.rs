@@ -100,6 +100,26 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     if failed == 0 { meter::seconds(clock) } else { 0.0 }
 }
 
+/// Returns the CPU seconds of the children of a process, including those that it has reaped.
+pub(crate) fn children_cpu_seconds(pid: u32) -> f64 {
+    const PARENT: usize = 4;
+    const REAPED_TICKS: [usize; 2] = [16, 17];
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let children = processes
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|&other| stat_field(other, PARENT) == Some(pid.into()));
+    let running: f64 = children.map(cpu_seconds).sum();
+    let reaped: u64 = REAPED_TICKS.into_iter().filter_map(|field| stat_field(pid, field)).sum();
+    running + reaped as f64 / PROC_TICKS_PER_SECOND
+}
+
+/// Returns a field of `/proc/PID/stat` by its number in proc_pid_stat(5).
+fn stat_field(pid: u32, number: usize) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The second field is the name, which may have spaces.
+    stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse().ok()
+}
+
 /// Returns the CPU seconds of the whole machine.
 pub(crate) fn busy_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();

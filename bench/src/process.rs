@@ -7,6 +7,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::error::{BenchError, Context};
 use crate::machine;
 use crate::wait::poll;
@@ -19,6 +21,7 @@ pub(crate) struct Server {
     name: &'static str,
     child: Child,
     log: PathBuf,
+    is_forking: bool,
 }
 
 impl Server {
@@ -29,6 +32,17 @@ impl Server {
         log: PathBuf,
     ) -> Result<Self, BenchError> {
         Self::spawn(name, command.stdin(Stdio::null()).stdout(open_log(&log)?), log)
+    }
+
+    /// Starts a program that works in child processes, and ends with them upon `SIGQUIT`.
+    pub(crate) fn start_forking(
+        name: &'static str,
+        command: &mut Command,
+        log: PathBuf,
+    ) -> Result<Self, BenchError> {
+        let mut server = Self::start(name, command, log)?;
+        server.is_forking = true;
+        Ok(server)
     }
 
     /// Starts a program with pipes as its standard input and output.
@@ -47,18 +61,23 @@ impl Server {
 
     fn spawn(name: &'static str, command: &mut Command, log: PathBuf) -> Result<Self, BenchError> {
         let child = command.stderr(open_log(&log)?).spawn().context(format!("starting {name}"))?;
-        Ok(Self { name, child, log })
+        Ok(Self { name, child, log, is_forking: false })
     }
 
-    /// Sends `SIGKILL` and waits for the process, unless it has already exited.
+    /// Ends the process at once and waits for it, unless it has already exited.
     pub(crate) fn kill(&mut self) {
-        let _ = self.child.kill();
+        if let Ok(None) = self.child.try_wait() {
+            let signal = if self.is_forking { Signal::QUIT } else { Signal::KILL };
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+        }
         let _ = self.child.wait();
     }
 
     /// Returns its CPU seconds so far.
     pub(crate) fn cpu_seconds(&self) -> f64 {
-        machine::cpu_seconds(self.child.id())
+        let pid = self.child.id();
+        let children = if self.is_forking { machine::children_cpu_seconds(pid) } else { 0.0 };
+        machine::cpu_seconds(pid) + children
     }
 
     /// Returns the bytes that it has written to disk so far.
@@ -210,6 +229,17 @@ mod tests {
         let mut server = Server::start("false", &mut command, log).unwrap();
         let error = server.wait_until(|| false).unwrap_err().to_string();
         assert!(error.contains("exited with"), "{error}");
+    }
+
+    #[test]
+    fn the_cpu_time_of_a_forking_server_includes_its_children() {
+        let dir = Scratch::new(&std::env::temp_dir(), "forking").unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", "trap 'kill $!; exit' QUIT; yes > /dev/null & wait"]);
+        let mut server = Server::start_forking("sh", &mut command, dir.path().join("x")).unwrap();
+        let pid = server.child.id();
+        server.wait_until(|| machine::children_cpu_seconds(pid) > 0.05).unwrap();
+        assert!(server.cpu_seconds() > machine::cpu_seconds(pid) + 0.05);
     }
 
     #[test]

@@ -5,8 +5,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::Plan;
+use super::keys::{OpId, key};
 use super::resp::{Reply, command, parse};
 use super::wire::{Decoded, Op, Wire};
+use super::workload::Chooser;
 use crate::error::BenchError;
 
 /// No run can exhaust this balance, so a transfer that lacks funds counts as an error.
@@ -22,7 +25,7 @@ pub(crate) enum BankOp {
     Total,
     /// Reads two balances, and writes them with the amount moved from the first to the second.
     Transfer,
-    /// Moves the amount with a withdrawal and a deposit in one request. RESP only.
+    /// Moves the amount with a withdrawal and a deposit in one request. Not for etcd.
     TransferByCommands,
     /// Reads the first balance, writes it less the amount, and deposits that amount. RESP only.
     TransferWithDeposit,
@@ -126,7 +129,19 @@ impl BankLoad {
         BankRequest { op: self.op, amount, accounts }
     }
 
-    pub(super) fn record(&self, result: u64) {
+    /// Returns the requests of a plan, for a client without sockets of the harness.
+    pub(crate) fn requests(&self, plan: &Plan) -> impl Iterator<Item = BankRequest> {
+        let mut chooser = Chooser::new(plan.shape.workload, plan.access, plan.keys.count(), (0, 1));
+        (0..).map_while(move |sequence| {
+            let op_id = OpId { client: 0, clients: 1, sequence };
+            Some(match plan.keys.pick(chooser.choose()?.1, op_id) {
+                (first, None) => self.next_request(&[&key(first)]),
+                (first, Some(second)) => self.next_request(&[&key(first), &key(second)]),
+            })
+        })
+    }
+
+    pub(crate) fn record(&self, result: u64) {
         self.completed.fetch_add(1, Ordering::Relaxed);
         self.result_sum.fetch_add(result, Ordering::Relaxed);
     }

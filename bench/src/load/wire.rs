@@ -6,11 +6,14 @@ use super::Plan;
 use super::bank::BankWire;
 use super::checked::Resp;
 use super::grpc::Grpc;
+use super::http::Http;
 use super::nats::Publisher;
+use super::postgres::{Postgres, Requests};
 use super::prepared::PreparedWire;
 use super::record_wire::RecordWire;
 use super::records::Records;
 use super::waitaof::WaitAof;
+use super::workload::Workload;
 
 /// An operation of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +87,10 @@ pub(crate) enum Protocol {
     Etcd,
     /// JetStream publishes with acknowledgements. Writes only.
     Nats,
+    /// PostgreSQL's prepared statements. Only records and accounts.
+    Postgres,
+    /// The HTTP interface of `range-store`. Only records.
+    Http,
 }
 
 /// The result of decoding received bytes.
@@ -120,6 +127,7 @@ pub(crate) fn wire(protocol: Protocol, plan: &Plan, client: usize) -> Box<dyn Wi
     if let Some(load) = plan.bank.clone() {
         return match protocol {
             Protocol::Etcd => Box::new(Grpc::with_bank(load)),
+            Protocol::Postgres => Box::new(Postgres::new(Requests::Bank(load))),
             _ => Box::new(BankWire(load)),
         };
     }
@@ -136,5 +144,10 @@ pub(crate) fn wire(protocol: Protocol, plan: &Plan, client: usize) -> Box<dyn Wi
         }
         Protocol::Nats => Box::new(Publisher::new(value)),
         Protocol::Etcd => Box::new(Grpc::new(value)),
+        Protocol::Postgres if plan.shape.workload == Workload::Fill => {
+            Box::new(Postgres::new(Requests::NewRecords(records())))
+        }
+        Protocol::Postgres => Box::new(Postgres::new(Requests::Records(records()))),
+        Protocol::Http => Box::new(Http::new(records())),
     }
 }

@@ -1,5 +1,6 @@
 //! Reads the Prometheus metrics of the servers.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use server_common::http_client::HttpClient;
@@ -14,18 +15,23 @@ impl Cluster {
     pub(crate) fn metrics(&self, node: usize) -> Result<String, BenchError> {
         let addresses = self.network.nodes()[node];
         let address = if self.peer().is_flaredb() { addresses.http } else { addresses.client };
-        let page = HttpClient::connect(address, None, TIMEOUT, TIMEOUT).and_then(|mut client| {
-            client.send("GET", "/metrics", None, "")?;
-            client.into_body()
-        });
-        let page = page.context(format!("reading the metrics at {address}"))?;
-        Ok(String::from_utf8_lossy(&page).into_owned())
+        get(address, "/metrics")
     }
 
     /// Returns a metric by node and core.
     pub(crate) fn metric(&self, name: &str) -> Result<Vec<Vec<u64>>, BenchError> {
         (0..self.setup.nodes).map(|node| series(&self.metrics(node)?, name)).collect()
     }
+}
+
+/// Returns a page of an HTTP server.
+pub(crate) fn get(address: SocketAddr, path: &str) -> Result<String, BenchError> {
+    let page = HttpClient::connect(address, None, TIMEOUT, TIMEOUT).and_then(|mut client| {
+        client.send("GET", path, None, "")?;
+        client.into_body()
+    });
+    let page = page.context(format!("reading {path} at {address}"))?;
+    Ok(String::from_utf8_lossy(&page).into_owned())
 }
 
 /// Returns the sum of all series of a metric.

@@ -6,6 +6,7 @@ pub(crate) mod flaredb;
 pub(crate) mod metrics;
 mod nats;
 mod peer;
+mod postgres;
 mod ranges;
 mod redis;
 mod setup;
@@ -86,6 +87,8 @@ impl Cluster {
             Peer::Etcd => etcd::start(self),
             Peer::Chainfire => etcd::start_chainfire(self),
             Peer::Ranges | Peer::RangesRocksdb | Peer::Unreplicated => ranges::start(self),
+            Peer::RangeStore => ranges::start_range_store(self),
+            Peer::Postgres => postgres::start(self),
         }?;
         Ok(())
     }
@@ -117,8 +120,12 @@ impl Cluster {
         }
         // The initial members must not list a spare node.
         let members = self.network.members_toml(self.setup.nodes.max(node + 1));
-        text += &format!("{settings}\n{members}");
-        let config = data.with_extension("toml");
+        self.spawn_with_config(node, &format!("{text}{settings}\n{members}"))
+    }
+
+    /// Starts a node of one of this project's servers with this config file.
+    fn spawn_with_config(&mut self, node: usize, text: &str) -> Result<(), BenchError> {
+        let config = self.data_dir(node).with_extension("toml");
         fs::write(&config, text).context(format!("writing {}", config.display()))?;
         self.spawn(node, self.command()?.args(["start", "--config"]).arg(config))
     }
@@ -204,7 +211,8 @@ impl Cluster {
 
     /// Writes every key of the plan once.
     pub(crate) fn fill(&mut self, plan: &Plan) -> Result<(), BenchError> {
-        self.with_stable_leaders(|cluster| load::fill(&cluster.target, plan))
+        self.with_stable_leaders(|cluster| load::fill(&cluster.target, plan))?;
+        if self.peer() == Peer::Postgres { postgres::vacuum(self) } else { Ok(()) }
     }
 
     /// Updates the default target with the current leaders.

@@ -40,6 +40,12 @@ pub(crate) enum Peer {
     /// The same three processes on RocksDB.
     #[value(skip)]
     RangesRocksdb,
+    /// Three processes of `range-store`, through HTTP.
+    #[value(skip)]
+    RangeStore,
+    /// A PostgreSQL primary with two standbys.
+    #[value(skip)]
+    Postgres,
     /// One process with the default database and the same front end.
     #[value(skip)]
     Unreplicated,
@@ -65,6 +71,8 @@ impl Peer {
             Self::ValkeyCluster => "Valkey",
             Self::Ranges => "ranges",
             Self::RangesRocksdb => "ranges on RocksDB",
+            Self::RangeStore => "ranges, HTTP",
+            Self::Postgres => "PostgreSQL",
             Self::Unreplicated => "unreplicated",
         }
     }
@@ -76,7 +84,8 @@ impl Peer {
             | Self::FlaredbSingle
             | Self::FlaredbStandalone
             | Self::Chainfire
-            | Self::Ranges => Role::Ours,
+            | Self::Ranges
+            | Self::RangeStore => Role::Ours,
             Self::Unreplicated => Role::Limit,
             _ => Role::Peer,
         }
@@ -115,6 +124,8 @@ impl Peer {
             }
             Self::Nats => ("nats-server", "apt-get install nats-server (2.10 or later)"),
             Self::Etcd => ("etcd", "apt-get install etcd-server"),
+            Self::Postgres => ("postgres", "conda install -c conda-forge postgresql"),
+            Self::RangeStore => ("range-store", "cargo build --release -p ranges-server"),
             Self::Ranges | Self::RangesRocksdb | Self::Unreplicated => {
                 ("bench", "cargo build --release -p bench")
             }

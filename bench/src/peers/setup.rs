@@ -26,7 +26,9 @@ pub(crate) struct Setup {
     pub(crate) has_standalone: bool,
     /// Whether they open the HTTP port that serves their metrics.
     pub(crate) has_metrics: bool,
-    /// Extra arguments for the servers of `bench ycsb`, except etcd.
+    /// The size of the database's cache in the servers of `bench ycsb`. etcd has none.
+    pub(crate) cache_bytes: u64,
+    /// Extra arguments for the servers that are processes of this program.
     pub(crate) arguments: Vec<String>,
 }
 
@@ -43,6 +45,7 @@ impl Setup {
             flaredb: FlaredbMode::Dev(Vec::new()),
             has_standalone: false,
             has_metrics: false,
+            cache_bytes: 0,
             arguments: Vec::new(),
         }
     }

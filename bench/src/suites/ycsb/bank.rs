@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use futures_lite::future::BoxedLocal;
 use ranges::{Client, Error, KeyRange, Rows, Service};
 use serde::{Deserialize, Serialize};
 
@@ -58,17 +59,26 @@ pub(super) fn submit(client: &Client<Bank>, command: Reply) -> Option<PendingRep
         let Request::Get { key } = decode_request(command)? else { return None };
         return Some(reply(client.read(key, ()), integer));
     };
+    Some(reply(start(client, request), integer))
+}
+
+/// Starts a request, which ends with its [result](BankOp).
+pub(super) fn start(client: &Client<Bank>, request: BankRequest) -> BoxedLocal<Outcome> {
     let BankRequest { op, amount, ref accounts } = request;
-    Some(match op {
-        BankOp::Open => reply(client.write(&accounts[0], Command::Set(amount)), |_| integer(1)),
-        BankOp::Total => reply(total(client.clone()), integer),
+    match op {
+        BankOp::Open => {
+            let written = client.write(&accounts[0], Command::Set(amount));
+            Box::pin(async { written.await.map(|_| 1) })
+        }
+        BankOp::Total => Box::pin(total(client.clone())),
         BankOp::TransferByCommands => {
             let commands = [Command::Withdraw(amount), Command::Deposit(amount)];
-            reply(client.write_many(accounts.iter().zip(commands)), |_| integer(1))
+            let written = client.write_many(accounts.iter().zip(commands));
+            Box::pin(async { written.await.map(|_| 1) })
         }
-        BankOp::TransferWithDeposit => reply(pay(client.clone(), request), integer),
-        BankOp::Transfer | BankOp::Increment => reply(transact(client.clone(), request), integer),
-    })
+        BankOp::TransferWithDeposit => Box::pin(pay(client.clone(), request)),
+        BankOp::Transfer | BankOp::Increment => Box::pin(transact(client.clone(), request)),
+    }
 }
 
 /// Reads the accounts and writes their new balances. Returns how often the closure has run.

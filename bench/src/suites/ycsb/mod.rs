@@ -1,4 +1,5 @@
-//! `bench ycsb`: the crate `ranges` against etcd, and against its database without replication.
+//! `bench ycsb`: the crate `ranges` against etcd, PostgreSQL, and its own database without
+//! replication.
 
 mod bank;
 mod bulk;
@@ -40,10 +41,11 @@ const EXAMPLES: &str = "Examples:
   bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2ms
   bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10ms
   bench ycsb --system ranges,rocksdb --workload a,b,e
-  bench ycsb --system ranges,remote --workload a,b,e --size cached --clients 1,16,256
+  bench ycsb --system ranges,remote,http,postgres --workload a,b,e --size cached --clients 1,16,256
   bench ycsb --workload splits,bulk
   bench ycsb --workload outboxes --rtt 10ms
-  bench ycsb --workload transfer-uniform,transfer-hot,read-modify-write --clients 64";
+  bench ycsb --workload transfer-uniform,transfer-hot,read-modify-write --clients 64
+  bench ycsb --system remote,postgres --workload transfer-hot --clients 64 --remote-clients 64";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Load {
@@ -59,7 +61,8 @@ enum Load {
     Bulk,
     /// Timers, messages and watchers; ranges only.
     Outboxes,
-    /// Transfers between uniformly chosen accounts; ranges and etcd only, like the following.
+    /// Transfers between uniformly chosen accounts. This and the following run only on ranges,
+    /// remote, etcd and postgres.
     TransferUniform,
     /// Transfers between Zipfian accounts.
     TransferZipfian,
@@ -86,7 +89,7 @@ enum Size {
     /// The data is five times the cache.
     #[value(name = "5x")]
     FiveTimes,
-    /// The same, and the files are evicted from the page cache; not for etcd and bare.
+    /// The same, and the files are evicted from the page cache; not for etcd, postgres and bare.
     Disk,
 }
 
@@ -121,6 +124,9 @@ pub(crate) struct YcsbArgs {
     #[arg(long, value_delimiter = ',', default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     clients: Vec<u16>,
+    /// Number of separate remote clients that share those requests, in the system remote.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
+    remote_clients: u16,
     /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
@@ -182,9 +188,9 @@ impl YcsbArgs {
     fn setup(&self, peer: Peer, size: Size, rtt: Duration) -> Result<Setup, BenchError> {
         let own = std::env::current_exe().context("finding this executable")?;
         Ok(Setup {
-            program: (peer != Peer::Etcd).then_some(own),
+            program: (peer.is_ranges() || peer == Peer::Unreplicated).then_some(own),
             link: Link::new(rtt).if_limited(),
-            arguments: vec![format!("--cache-bytes={}", self.cache_bytes(size))],
+            cache_bytes: self.cache_bytes(size),
             ..Setup::new(peer, &self.dir)
         })
     }
@@ -208,17 +214,22 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
     let runs_on_ranges =
         |load| args.workload.contains(&load) && args.system.contains(&System::Ranges);
     let has_transactions = TRANSACTIONS.iter().any(|load| args.workload.contains(load));
-    let [has_ranges, has_etcd] = [System::Ranges, System::Etcd].map(|it| args.system.contains(&it));
-    if has_transactions && !has_ranges && !has_etcd {
-        let text = "only ranges and etcd have transactions; add one of them to --system";
+    let has_ranges = args.system.contains(&System::Ranges);
+    if has_transactions && !transactions::SYSTEMS.iter().any(|it| args.system.contains(it)) {
+        let text = "only ranges, remote, etcd and postgres have transactions; add one to --system";
         return Err(BenchError::Usage(text.to_owned()));
     }
     if !has_rates && !has_transactions && !has_ranges {
         let text = "only ranges has splits, bulk loads and timers; add it to --system";
         return Err(BenchError::Usage(text.to_owned()));
     }
-    let etcd = ((has_rates || has_transactions) && has_etcd).then(etcd_version).transpose()?;
-    etcd.iter().for_each(|version| println!("{version}"));
+    let version_of = |system, peer| {
+        let is_used = (has_rates || has_transactions) && args.system.contains(&system);
+        is_used.then(|| version(peer)).transpose()
+    };
+    let etcd = version_of(System::Etcd, Peer::Etcd)?;
+    let postgres = version_of(System::Postgres, Peer::Postgres)?;
+    etcd.iter().chain(&postgres).for_each(|version| println!("{version}"));
     if has_rates {
         for &size in distinct(&args.size) {
             for &rtt in distinct(&args.rtt) {
@@ -243,12 +254,12 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
     results.finish(&mut report);
     let legend = "per replica: operations over the mean CPU time of a node";
     print_figures(report.figures(), if has_rates { legend } else { "" });
-    Ok(report.with_details(json!({ "etcd": etcd, "results": results })))
+    Ok(report.with_details(json!({ "etcd": etcd, "postgres": postgres, "results": results })))
 }
 
-fn etcd_version() -> Result<String, BenchError> {
-    let output = std::process::Command::new(Peer::Etcd.find_program()?).arg("--version").output();
-    let output = output.context("running etcd --version")?.stdout;
+fn version(peer: Peer) -> Result<String, BenchError> {
+    let output = std::process::Command::new(peer.find_program()?).arg("--version").output();
+    let output = output.context(format!("asking {} for its version", peer.name()))?.stdout;
     Ok(String::from_utf8_lossy(&output).lines().next().unwrap_or_default().to_owned())
 }
 

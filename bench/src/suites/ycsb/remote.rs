@@ -1,20 +1,21 @@
-//! The YCSB workloads through one remote client of `ranges`, with many requests in flight.
+//! The workloads through remote clients of `ranges`, with many requests in flight.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::task::{Context as TaskContext, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use ranges::Client;
 use ranges::kv::{Get, KeyValue};
 use ranges::remote::{ConnectOptions, connect};
+use ranges::{Client, Service};
 
+use super::bank::{self, Bank};
 use super::node::{Call, exchange};
 use crate::error::{BenchError, Context};
-use crate::load::{Errors, Measured, Plan, Request, histogram, requests};
+use crate::load::{BankLoad, Errors, Measured, Plan, Request, histogram, requests};
 use crate::meter::Meter;
 use crate::peers::Cluster;
 
@@ -31,24 +32,55 @@ impl Wake for PlaceWaker {
     }
 }
 
-pub(super) fn client_of(cluster: &Cluster) -> Result<Client<KeyValue>, BenchError> {
+/// Returns clients that share nothing, like those of separate processes.
+pub(super) fn clients_of<S: Service>(
+    cluster: &Cluster,
+    count: u16,
+) -> Result<Vec<Client<S>>, BenchError> {
     let address: SocketAddr = exchange(cluster, &Call::RemoteAddress)?;
-    let connected = connect(&address.to_string(), ConnectOptions::new()).wait();
-    connected.map_err(std::io::Error::other).context("connecting to ranges")
+    let clients = (0..count).map(|_| connect(&address.to_string(), ConnectOptions::new()).wait());
+    clients.map(|it| it.map_err(std::io::Error::other).context("connecting to ranges")).collect()
 }
 
-pub(super) fn measure(
+pub(super) fn measure_records(
     cluster: &Cluster,
-    client: &Client<KeyValue>,
+    clients: &[Client<KeyValue>],
     plan: &Plan,
 ) -> Result<Measured, BenchError> {
-    let (mut requests, clients) = (requests(plan), plan.shape.clients);
-    run(client, &mut requests, clients, plan.warmup, |_| {})?;
-    let (mut latency, server_cpu, meter) =
-        (histogram()?, cluster.cpu_seconds(), Meter::start(Path::new(".")));
-    let record = |time: Duration| latency.saturating_record(time.as_nanos() as u64);
-    run(client, &mut requests, clients, plan.measured, record)?;
+    let mut requests = requests(plan);
+    measure(cluster, plan, |place| {
+        Some(Box::pin(send(&clients[place % clients.len()], requests.next()?)))
+    })
+}
+
+pub(super) fn measure_bank(
+    cluster: &Cluster,
+    clients: &[Client<Bank>],
+    plan: &Plan,
+    load: &BankLoad,
+) -> Result<Measured, BenchError> {
+    let mut requests = load.requests(plan);
+    measure(cluster, plan, |place| {
+        let outcome = bank::start(&clients[place % clients.len()], requests.next()?);
+        Some(Box::pin(async {
+            outcome.await.map(|attempts| load.record(attempts)).map_err(|error| error.to_string())
+        }))
+    })
+}
+
+/// `start` starts the next request of a place. The load does not pause after the warm-up, because
+/// that would empty the queues at contended keys.
+fn measure<'a>(
+    cluster: &Cluster,
+    plan: &Plan,
+    start: impl FnMut(usize) -> Option<Checked<'a>>,
+) -> Result<Measured, BenchError> {
+    let (mut places, mut latency) = (Places::new(plan.shape.clients, start), histogram()?);
+    places.run(plan.warmup, drop)?;
+    let (server_cpu, meter) = (cluster.cpu_seconds(), Meter::start(Path::new(".")));
+    places.run(plan.measured, |time| latency.saturating_record(time.as_nanos() as u64))?;
     let (usage, server_cpu) = (meter.stop(), cluster.cpu_seconds() - server_cpu);
+    places.finish()?;
     Ok(Measured {
         ops: latency.len(),
         latency,
@@ -63,35 +95,66 @@ pub(super) fn measure(
     })
 }
 
-/// Keeps `clients` requests in flight for `duration`, and then waits for the last ones.
-fn run(
-    client: &Client<KeyValue>,
-    requests: &mut impl Iterator<Item = Request>,
-    clients: usize,
-    duration: Duration,
-    mut record: impl FnMut(Duration),
-) -> Result<(), BenchError> {
-    let (start, (sender, woken)) = (Instant::now(), mpsc::channel());
-    let mut next = || -> Option<(Checked<'_>, Instant)> {
-        let now = Some(Instant::now()).filter(|now| *now - start < duration)?;
-        Some((Box::pin(send(client, requests.next()?)), now))
-    };
-    let mut places = Vec::from_iter((0..clients).map_while(|_| next()).map(Some));
-    let waker = |place| Waker::from(Arc::new(PlaceWaker(place, sender.clone())));
-    let (wakers, mut busy) = (Vec::from_iter((0..places.len()).map(waker)), places.len());
-    wakers.iter().for_each(Waker::wake_by_ref);
-    while let Some(place) = (busy > 0).then(|| woken.recv().ok()).flatten() {
-        while let Some((request, since)) = &mut places[place]
-            && let Poll::Ready(checked) =
-                request.as_mut().poll(&mut TaskContext::from_waker(&wakers[place]))
-        {
-            checked.map_err(BenchError::Reply)?;
-            record(since.elapsed());
-            places[place] = next();
-            busy -= usize::from(places[place].is_none());
-        }
+/// A closed loop, in which each place has one request in flight.
+struct Places<'a, F> {
+    start: F,
+    /// The request of each place, and the time of its start.
+    requests: Vec<Option<(Checked<'a>, Instant)>>,
+    wakers: Vec<Waker>,
+    woken: Receiver<usize>,
+}
+
+impl<'a, F: FnMut(usize) -> Option<Checked<'a>>> Places<'a, F> {
+    fn new(count: usize, mut start: F) -> Self {
+        let (sender, woken) = mpsc::channel();
+        let waker = |place| Waker::from(Arc::new(PlaceWaker(place, sender.clone())));
+        let wakers = Vec::from_iter((0..count).map(waker));
+        wakers.iter().for_each(Waker::wake_by_ref);
+        let requests = (0..count).map(|place| start_timed(&mut start, place)).collect();
+        Self { start, requests, wakers, woken }
     }
-    Ok(())
+
+    /// Replaces each request that ends within `duration`, and records its latency.
+    fn run(
+        &mut self,
+        duration: Duration,
+        mut record: impl FnMut(Duration),
+    ) -> Result<(), BenchError> {
+        let until = Instant::now() + duration;
+        while let Some(rest) = until.checked_duration_since(Instant::now())
+            && let Ok(place) = self.woken.recv_timeout(rest)
+        {
+            while let Some(latency) = self.poll(place)? {
+                record(latency);
+                self.requests[place] = start_timed(&mut self.start, place);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the last requests.
+    fn finish(mut self) -> Result<(), BenchError> {
+        while self.requests.iter().any(Option::is_some)
+            && let Ok(place) = self.woken.recv()
+        {
+            self.poll(place)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the latency of the place's request, if that has now ended.
+    fn poll(&mut self, place: usize) -> Result<Option<Duration>, BenchError> {
+        let mut context = TaskContext::from_waker(&self.wakers[place]);
+        let Some((request, _)) = &mut self.requests[place] else { return Ok(None) };
+        let Poll::Ready(checked) = request.as_mut().poll(&mut context) else { return Ok(None) };
+        checked.map_err(BenchError::Reply)?;
+        Ok(self.requests[place].take().map(|(_, since)| since.elapsed()))
+    }
+}
+
+fn start_timed<T>(start: impl FnOnce(usize) -> Option<T>, place: usize) -> Option<(T, Instant)> {
+    let since = Instant::now();
+    Some((start(place)?, since))
 }
 
 async fn send(client: &Client<KeyValue>, request: Request) -> Result<(), String> {

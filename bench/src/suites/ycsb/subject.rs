@@ -11,7 +11,7 @@ use super::node::{Call, call};
 use super::{Size, YcsbArgs, eviction, remote};
 use crate::error::{BenchError, Context};
 use crate::load::{Connection, Measured, Plan, Request, Target, Workload, key, requests};
-use crate::peers::{Cluster, Peer};
+use crate::peers::{Cluster, Peer, metrics};
 use crate::process::Scratch;
 use crate::report::{Role, Who};
 use crate::rounds::rotated;
@@ -30,10 +30,14 @@ pub(super) enum System {
     Ranges,
     /// The same through `ranges::remote::connect`, instead of the harness's front end.
     Remote,
+    /// Three nodes of `range-store`, through HTTP.
+    Http,
     /// The first on RocksDB; needs a build with the feature `rocksdb`.
     Rocksdb,
     /// Three etcd members.
     Etcd,
+    /// A PostgreSQL primary with two standbys, of which one must have flushed each commit.
+    Postgres,
     /// The default database of `ranges` in one server, without replication.
     Unreplicated,
     /// That database in the harness's process, without sockets.
@@ -41,11 +45,13 @@ pub(super) enum System {
 }
 
 impl System {
-    fn peer(self) -> Option<Peer> {
+    pub(super) fn peer(self) -> Option<Peer> {
         match self {
             Self::Ranges | Self::Remote => Some(Peer::Ranges),
             Self::Rocksdb => Some(Peer::RangesRocksdb),
             Self::Etcd => Some(Peer::Etcd),
+            Self::Http => Some(Peer::RangeStore),
+            Self::Postgres => Some(Peer::Postgres),
             Self::Unreplicated => Some(Peer::Unreplicated),
             Self::Bare => None,
         }
@@ -58,9 +64,9 @@ impl System {
         }
     }
 
-    /// The pages that etcd has mapped cannot be evicted, and only replicas have a delay.
+    /// The harness evicts only the databases of our servers, and only replicas have a delay.
     pub(super) fn runs_with(self, size: Size, rtt: Duration) -> bool {
-        (size != Size::Disk || !matches!(self, Self::Etcd | Self::Bare))
+        (size != Size::Disk || !matches!(self, Self::Etcd | Self::Postgres | Self::Bare))
             && (rtt.is_zero() || self.replicas() > 1)
     }
 
@@ -72,7 +78,7 @@ impl System {
 /// A running system that holds all records.
 pub(super) enum Subject {
     Servers(Box<Cluster>),
-    Remote(Box<Cluster>, Client<KeyValue>),
+    Remote(Box<Cluster>, Vec<Client<KeyValue>>),
     Bare { database: Database, _dir: Scratch },
 }
 
@@ -89,8 +95,8 @@ impl Subject {
             let mut cluster = Cluster::start(setup)?;
             cluster.fill(&plan)?;
             if is_remote {
-                let client = remote::client_of(&cluster)?;
-                return Ok(Self::Remote(Box::new(cluster), client));
+                let clients = remote::clients_of(&cluster, args.remote_clients)?;
+                return Ok(Self::Remote(Box::new(cluster), clients));
             }
             return Ok(Self::Servers(Box::new(cluster)));
         }
@@ -100,12 +106,24 @@ impl Subject {
         Ok(Self::Bare { database, _dir: dir })
     }
 
-    /// Reads every record through every node. etcd has no cache of its own to warm.
+    /// Reads every record through every node. etcd has no cache of its own to warm, and the load
+    /// has left all records in that of PostgreSQL.
     pub(super) fn warm_cache(&self, records: u64) -> Result<(), BenchError> {
         let starts = (0..records).step_by(WARM_RECORDS);
         let mut spans = starts.map(|first| [first, first + WARM_RECORDS as u64].map(key));
         match self {
-            Self::Servers(cluster) if cluster.peer() == Peer::Etcd => Ok(()),
+            Self::Servers(cluster) if matches!(cluster.peer(), Peer::Etcd | Peer::Postgres) => {
+                Ok(())
+            }
+            Self::Servers(cluster) if cluster.peer() == Peer::RangeStore => {
+                cluster.clients().into_iter().try_for_each(|address| {
+                    spans.clone().try_for_each(|[start, end]| {
+                        let (start, end) = (start.escape_ascii(), end.escape_ascii());
+                        metrics::get(address, &format!("/v1/scan?start={start}&end={end}"))
+                            .map(drop)
+                    })
+                })
+            }
             Self::Servers(cluster) | Self::Remote(cluster, _) => {
                 cluster.clients().into_iter().try_for_each(|address| {
                     let mut connection = Connection::open(address, WARM_TIMEOUT)?;
@@ -126,7 +144,7 @@ impl Subject {
     pub(super) fn measure(&self, plan: &Plan, round: usize) -> Result<Measured, BenchError> {
         match self {
             Self::Servers(cluster) => measure_servers(cluster, plan, round),
-            Self::Remote(cluster, client) => remote::measure(cluster, client, plan),
+            Self::Remote(cluster, clients) => remote::measure_records(cluster, clients, plan),
             Self::Bare { database, .. } => {
                 let mut requests = requests(plan);
                 database.run(&mut requests, plan.shape.clients, plan.warmup)?;

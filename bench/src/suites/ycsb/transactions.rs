@@ -1,20 +1,22 @@
-//! Transfers between accounts and read-modify-writes, on `ranges` and with etcd's Txn.
+//! Transfers between accounts and read-modify-writes, on `ranges`, etcd and PostgreSQL.
 
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ranges::Placement;
+use ranges::{Client, Placement};
 
+use super::bank::Bank;
 use super::node::{Call, call};
 use super::subject::{System, measure_servers};
-use super::{Load, Size, YcsbArgs, with_clients_and_rtt};
+use super::{Load, Size, YcsbArgs, remote, with_clients_and_rtt};
 use crate::error::BenchError;
 use crate::load::{
-    Access, BankLoad, BankOp, Keys, OPENING_BALANCE, Plan, Workload, fill, key, sample_keys,
+    Access, BankLoad, BankOp, Keys, Measured, OPENING_BALANCE, Plan, Workload, fill, key,
+    sample_keys,
 };
 use crate::peers::{Cluster, Peer};
-use crate::report::{Better, Report, Role, Unit, Who, distinct};
+use crate::report::{Better, Report, Unit, Who, distinct};
 use crate::rounds::schedule;
 use crate::rows::{P50, P99, RATE, Results};
 use crate::wait::poll;
@@ -22,11 +24,16 @@ use crate::wait::poll;
 /// The number of pairs of accounts that are drawn in advance for a row of transfers.
 const PAIRS: usize = 1 << 20;
 const ATTEMPTS: Unit = ("attempts", Better::Less);
-const WRITE_MANY: Who<'static> = (Role::Ours, "ranges, write_many");
-const TRANSACT: Who<'static> = (Role::Ours, "ranges, transact");
-const DEPOSIT: Who<'static> = (Role::Ours, "ranges, transact with a deposit");
+/// A rate is steady if a longer warm-up leaves it at least this share.
+const STEADY_SHARE: f64 = 0.9;
+/// The search for a steady rate extends the warm-up at most this often.
+const WARMUP_STEPS_MAX: usize = 3;
 const LEADERS_POLL: Duration = Duration::from_millis(100);
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The systems that have transactions.
+pub(super) const SYSTEMS: [System; 4] =
+    [System::Ranges, System::Remote, System::Etcd, System::Postgres];
 
 /// One workload with its choice of accounts.
 struct Row {
@@ -34,13 +41,16 @@ struct Row {
     op: BankOp,
     keys: Keys,
     access: Access,
+    is_contended: bool,
 }
 
 /// Returns the rows of a workload, or none if it has no transactions.
 fn rows(load: Load, accounts: u64) -> Vec<Row> {
+    let is_contended = load != Load::TransferUniform;
     let transfers = |title, pairs: &mut dyn Iterator<Item = [u64; 2]>| {
         let pairs = pairs.filter(|[from, to]| from != to).take(PAIRS).collect();
-        Row { title, op: BankOp::Transfer, keys: Keys::SharedPairs(pairs), access: Access::Uniform }
+        let (keys, access) = (Keys::SharedPairs(pairs), Access::Uniform);
+        Row { title, op: BankOp::Transfer, keys, access, is_contended }
     };
     let between = |title, access| {
         let mut keys = sample_keys(access, accounts);
@@ -59,7 +69,13 @@ fn rows(load: Load, accounts: u64) -> Vec<Row> {
         ],
         Load::ReadModifyWrite => {
             let (keys, access) = (Keys::First(accounts), Access::Scrambled);
-            vec![Row { title: "read-modify-write", op: BankOp::Increment, keys, access }]
+            vec![Row {
+                title: "read-modify-write",
+                op: BankOp::Increment,
+                keys,
+                access,
+                is_contended,
+            }]
         }
         Load::A | Load::B | Load::E | Load::Splits | Load::Bulk | Load::Outboxes => Vec::new(),
     }
@@ -67,44 +83,88 @@ fn rows(load: Load, accounts: u64) -> Vec<Row> {
 
 /// A running system that holds all accounts.
 struct Ledger {
+    system: System,
+    /// None unless the system is [`System::Remote`].
+    remote_clients: Vec<Client<Bank>>,
     cluster: Cluster,
     /// The opening balances plus the acknowledged increments.
     expected_total: Cell<u64>,
 }
 
 impl Ledger {
-    fn open(peer: Peer, rtt: Duration, args: &YcsbArgs) -> Result<Self, BenchError> {
-        let mut setup = args.setup(peer, Size::Cached, rtt)?;
+    fn open(system: System, rtt: Duration, args: &YcsbArgs) -> Result<Self, BenchError> {
+        let Some(peer) = system.peer() else { unreachable!("only servers have transactions") };
+        let (mut setup, is_remote) =
+            (args.setup(peer, Size::Cached, rtt)?, system == System::Remote);
         setup.arguments.push("--bank".to_owned());
-        let cluster = Cluster::start(setup)?;
+        setup.arguments.extend(is_remote.then(|| "--remote".to_owned()));
+        let mut cluster = Cluster::start(setup)?;
         if peer == Peer::Ranges {
             split(&cluster, args)?;
         }
-        run_once_per_key(&cluster, BankOp::Open, args.accounts, args)?;
+        cluster.fill(&once_per_key(&BankLoad::new(BankOp::Open), args.accounts, args))?;
         if peer == Peer::Ranges {
             wait_for_leaders(&cluster)?;
         }
-        Ok(Self { cluster, expected_total: Cell::new(args.accounts * OPENING_BALANCE) })
+        let remote_clients = match is_remote {
+            true => remote::clients_of(&cluster, args.remote_clients)?,
+            false => Vec::new(),
+        };
+        let expected_total = Cell::new(args.accounts * OPENING_BALANCE);
+        Ok(Self { system, remote_clients, cluster, expected_total })
     }
 
     /// Returns the ways in which this system runs an operation, each with its name in the results.
     fn forms(&self, op: BankOp) -> Vec<(Who<'static>, BankOp)> {
-        match (self.cluster.peer(), op) {
-            (Peer::Etcd, _) => vec![(Peer::Etcd.who(), op)],
-            (_, BankOp::Transfer) => vec![
-                (WRITE_MANY, BankOp::TransferByCommands),
-                (DEPOSIT, BankOp::TransferWithDeposit),
-                (TRANSACT, op),
+        use BankOp::{TransferByCommands, TransferWithDeposit};
+        let mut forms = match self.system {
+            System::Ranges => vec![
+                ("ranges, write_many", TransferByCommands),
+                ("ranges, transact with a deposit", TransferWithDeposit),
+                ("ranges, transact", op),
             ],
-            _ => vec![(TRANSACT, op)],
+            System::Remote => vec![
+                ("remote, write_many", TransferByCommands),
+                ("remote, transact with a deposit", TransferWithDeposit),
+                ("remote, transact", op),
+            ],
+            System::Postgres => {
+                vec![("PostgreSQL, updates", TransferByCommands), ("PostgreSQL, FOR UPDATE", op)]
+            }
+            other => vec![(other.who().1, op)],
+        };
+        forms.retain(|(_, form)| op == BankOp::Transfer || *form == op);
+        forms.into_iter().map(|(name, form)| ((self.system.who().0, name), form)).collect()
+    }
+
+    /// Runs one round. Returns its results, and the attempts per commit.
+    fn measure(
+        &self,
+        op: BankOp,
+        plan: &Plan,
+        round: usize,
+    ) -> (Result<Measured, BenchError>, f64) {
+        let load = BankLoad::new(op);
+        let plan = Plan { bank: Some(Arc::clone(&load)), ..plan.clone() };
+        let measured = match self.system {
+            System::Remote => {
+                remote::measure_bank(&self.cluster, &self.remote_clients, &plan, &load)
+            }
+            _ => measure_servers(&self.cluster, &plan, round),
+        };
+        if op == BankOp::Increment {
+            self.expected_total.update(|total| total + load.completed());
         }
+        (measured, load.result_sum() as f64 / load.completed() as f64)
     }
 
     /// Compares the total of all balances with the expected one. Later checks start from the actual
     /// total, so that a fault invalidates only its own row.
     fn check_total(&self, args: &YcsbArgs) -> Result<(), String> {
-        let total = run_once_per_key(&self.cluster, BankOp::Total, 1, args);
-        let total = total.map_err(|error| format!("reading the balances: {error}"))?;
+        let load = BankLoad::new(BankOp::Total);
+        fill(self.cluster.target(), &once_per_key(&load, 1, args))
+            .map_err(|error| format!("reading the balances: {error}"))?;
+        let total = load.result_sum();
         match self.expected_total.replace(total) {
             expected if expected == total => Ok(()),
             expected => Err(format!("the total of all balances is {total}; expected {expected}")),
@@ -112,17 +172,26 @@ impl Ledger {
     }
 }
 
-/// Runs an operation once for each of the first keys, and returns the sum of the results.
-fn run_once_per_key(
-    cluster: &Cluster,
-    op: BankOp,
-    keys: u64,
-    args: &YcsbArgs,
-) -> Result<u64, BenchError> {
-    let load = BankLoad::new(op);
-    let (bank, keys) = (Some(Arc::clone(&load)), Keys::First(keys));
-    fill(cluster.target(), &Plan { bank, keys, ..args.plan(Workload::Fill, 1) })?;
-    Ok(load.result_sum())
+/// Returns the plan that runs an operation once for each of the first keys.
+fn once_per_key(load: &Arc<BankLoad>, keys: u64, args: &YcsbArgs) -> Plan {
+    let (bank, keys) = (Some(Arc::clone(load)), Keys::First(keys));
+    Plan { bank, keys, ..args.plan(Workload::Fill, 1) }
+}
+
+/// Returns the plan with a warm-up after which its rate no longer falls. Clients gather at
+/// contended keys only gradually, so the first seconds can be twice as fast.
+fn with_steady_warmup(mut plan: Plan, mut rate_of: impl FnMut(&Plan) -> f64) -> Plan {
+    let mut rate = rate_of(&plan);
+    for _ in 0..WARMUP_STEPS_MAX {
+        let longer = Plan { warmup: 2 * (plan.warmup + plan.measured), ..plan.clone() };
+        let later_rate = rate_of(&longer);
+        if later_rate >= STEADY_SHARE * rate {
+            return plan;
+        }
+        (plan, rate) = (longer, later_rate);
+    }
+    println!("  the rate still falls after {:.1?}; measuring anyway", plan.warmup);
+    plan
 }
 
 /// Creates the ranges, and keeps the autopilot from splitting or merging them.
@@ -154,10 +223,10 @@ fn wait_for_leaders(cluster: &Cluster) -> Result<(), BenchError> {
 /// Opens the accounts on each system once, and lets the systems take turns at each row.
 pub(super) fn run(args: &YcsbArgs, rtt: Duration, results: &mut Results, report: &mut Report) {
     let mut ledgers = Vec::new();
-    for (system, peer) in [(System::Ranges, Peer::Ranges), (System::Etcd, Peer::Etcd)] {
+    for system in SYSTEMS {
         if args.system.contains(&system) {
-            let (name, start) = (peer.name(), Instant::now());
-            let ledger = Ledger::open(peer, rtt, args);
+            let (name, start) = (system.who().1, Instant::now());
+            let ledger = Ledger::open(system, rtt, args);
             if let Some(ledger) = report.check(&format!("loading {name}"), ledger) {
                 println!("{name}: opened {} accounts in {:.1?}", args.accounts, start.elapsed());
                 ledgers.push(ledger);
@@ -169,7 +238,7 @@ pub(super) fn run(args: &YcsbArgs, rtt: Duration, results: &mut Results, report:
             let name = with_clients_and_rtt(row.title, clients, rtt);
             let (keys, access) = (row.keys.clone(), row.access);
             let plan = Plan { keys, access, ..args.plan(Workload::Set, clients) };
-            let attempts = measure(&name, (row.op, &plan), &ledgers, args, results);
+            let attempts = measure(&name, (&row, &plan), &ledgers, args, results);
             publish(&name, &attempts, results, report);
         }
     }
@@ -179,26 +248,37 @@ pub(super) fn run(args: &YcsbArgs, rtt: Duration, results: &mut Results, report:
 /// round.
 fn measure(
     name: &str,
-    (op, plan): (BankOp, &Plan),
+    (row, plan): (&Row, &Plan),
     ledgers: &[Ledger],
     args: &YcsbArgs,
     results: &mut Results,
 ) -> Vec<(Who<'static>, f64)> {
-    let forms = ledgers.iter().flat_map(|it| it.forms(op).into_iter().map(move |form| (it, form)));
-    let (forms, mut attempts) = (Vec::from_iter(forms), Vec::new());
-    for (round, &(ledger, (who, op))) in schedule(&forms, args.rounds.into()) {
-        let load = BankLoad::new(op);
-        let plan = Plan { bank: Some(Arc::clone(&load)), ..plan.clone() };
-        args.settle();
-        results.record(name, who, measure_servers(&ledger.cluster, &plan, round));
-        attempts.push((who, load.result_sum() as f64 / load.completed() as f64));
-        if op == BankOp::Increment {
-            ledger.expected_total.update(|total| total + load.completed());
+    let (mut forms, mut attempts) = (Vec::new(), Vec::new());
+    for ledger in ledgers {
+        for (who, op) in ledger.forms(row.op) {
+            let rate_of = |plan: &Plan| match ledger.measure(op, plan, 1).0 {
+                Ok(measured) => measured.per_second(),
+                failure => {
+                    results.record(name, who, failure);
+                    0.0
+                }
+            };
+            let plan = match row.is_contended {
+                true => with_steady_warmup(plan.clone(), rate_of),
+                false => plan.clone(),
+            };
+            forms.push((ledger, who, op, plan));
         }
+    }
+    for (round, (ledger, who, op, plan)) in schedule(&forms, args.rounds.into()) {
+        args.settle();
+        let (measured, attempts_per_commit) = ledger.measure(*op, plan, round);
+        results.record(name, *who, measured);
+        attempts.push((*who, attempts_per_commit));
     }
     for ledger in ledgers {
         if let Err(error) = ledger.check_total(args) {
-            for (who, _) in ledger.forms(op) {
+            for (who, _) in ledger.forms(row.op) {
                 results.record(name, who, Err(BenchError::Reply(error.clone())));
             }
         }
@@ -216,5 +296,22 @@ fn publish(name: &str, attempts: &[(Who<'static>, f64)], results: &Results, repo
             let rounds = attempts.iter().filter(|it| it.0 == who).map(|it| it.1).collect();
             report.add(&format!("{name}, attempts per commit"), who, ATTEMPTS, rounds);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::Shape;
+
+    #[test]
+    fn the_warm_up_outlasts_a_falling_rate() {
+        let plan = Plan::new(Shape::closed_loop(Workload::Set, 1, 1), Keys::First(1), 1);
+        let plan = Plan { measured: Duration::from_secs(1), ..plan };
+        let warmup = |falls_until: u64| {
+            let rate_of = |plan: &Plan| 1.0 / (1 + plan.warmup.as_secs().min(falls_until)) as f64;
+            with_steady_warmup(plan.clone(), rate_of).warmup.as_secs()
+        };
+        assert_eq!([0, 1, 5, 1000].map(warmup), [0, 2, 6, 14]);
     }
 }
