@@ -106,6 +106,8 @@ pub mod bare {
     pub use crate::bounds::{Bounds, FIRST_RANGE, HOME};
     pub use crate::client::inbox::{Caller, Inbox};
     pub use crate::codec::is_finite;
+    #[cfg(feature = "planted-bugs")]
+    pub use crate::machine::reply_of_write_set;
     pub use crate::machine::{Machine, Store};
     pub use crate::node::{AdminIo, AdminProcedures, Manifest, metric_prefix};
     pub use crate::placement::{Agent, is_stored, parse_record, read_record, write_record};

@@ -2,9 +2,6 @@
 //!
 //! Without the `planted-bugs` feature, the checks compile to nothing.
 
-#[cfg(feature = "planted-bugs")]
-pub use crate::machine::reply_of_write_set;
-
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "plant-names", derive(clap::ValueEnum))]

@@ -114,8 +114,8 @@ impl From<Failure> for HttpError {
             Failure::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
             Failure::Panicked(_) => (StatusCode::INTERNAL_SERVER_ERROR, "panicked"),
             Failure::Uncertain => (StatusCode::INTERNAL_SERVER_ERROR, "uncertain"),
-            // The request has been parsed, so `Malformed` concerns a row or another of the service's
-            // values.
+            // The request has been parsed, so `Malformed` concerns a row or another of the
+            // service's values.
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         };
         let mut error = Self::new(status, kind, &failure);

@@ -293,7 +293,11 @@ impl<S: Service> Client<S> {
     }
 
     fn class_of_command(command: &S::Command, encoding: Encoding) -> Class {
-        Class::of_input(encoding, S::command_version(command), S::frees_space(command))
+        Class::of_input(
+            encoding == Encoding::Named,
+            S::command_version(command),
+            S::frees_space(command),
+        )
     }
 
     fn queries<K: AsRef<[u8]>>(&self, queries: impl IntoIterator<Item = (K, S::Query)>) -> Encoded {
@@ -301,7 +305,7 @@ impl<S: Service> Client<S> {
     }
 
     fn class_of_query(query: &S::Query, encoding: Encoding) -> Class {
-        Class::of_input(encoding, S::query_version(query), true)
+        Class::of_input(encoding == Encoding::Named, S::query_version(query), true)
     }
 
     #[inline]

@@ -62,8 +62,8 @@ impl<S: Service> Client<S> {
 
 impl<S: Service> Watch<S> {
     /// Returns the current reply at the first call, and afterwards waits for a write that changes
-    /// it. It may skip replies, but never the last. Await it, or block with [`Waitable::wait`]. Dropping
-    /// the future loses nothing.
+    /// it. It may skip replies, but never the last. Await it, or block with [`Waitable::wait`].
+    /// Dropping the future loses nothing.
     ///
     /// # Errors
     /// The service's error, which counts as a reply. A failure, such as a range that does not

@@ -1,5 +1,5 @@
-//! When the leader of a range compares its replicas, sweeps its receipts, and gives names to its old
-//! timers. An idle range whose replicas are equal gets none of these.
+//! When the leader of a range compares its replicas, sweeps its receipts, and gives names to its
+//! old timers. An idle range whose replicas are equal gets none of these.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,8 @@ use std::io;
 
 use engine::{GroupId, MachineResult};
 
-use super::store::{Record, Store};
+use super::record::Record;
+use super::store::Store;
 use crate::keys::{Layout, Space};
 use crate::registry::Kind;
 use crate::spans::{Span, Spans};

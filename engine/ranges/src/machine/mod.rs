@@ -27,6 +27,7 @@ mod pauses;
 mod read;
 mod read_batch;
 mod receipts;
+mod record;
 mod reservations;
 mod rewrite;
 mod scan;

@@ -53,8 +53,8 @@ impl Applier<'_> {
         if let Some(key) = left {
             tracing::warn!(
                 key = %key.escape_ascii(),
-                "a timer or a failed command of release 0.1.4 does not decode, or is too large with \
-                 names; cancel or discard it"
+                "a timer or a failed command of release 0.1.4 does not decode, or is too large \
+                 with names; cancel or discard it"
             );
         }
         self.written_bytes += bytes;

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
 use engine::{DiskStore, GroupId, MachineResult, ReadFailure};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::record::Record;
 use super::{Descriptor, Machine, Marks, Metadata, Progress, snapshot};
 use crate::bounds::{Bounds, FIRST_RANGE};
 use crate::keys::{Layout, Space};
@@ -26,39 +26,6 @@ use crate::wire::{
 /// A range of the split size has at least this many buckets. A split reads one of them.
 const BUCKETS_PER_RANGE: u64 = 512;
 const BUCKET_BYTES_MAX: u64 = 1 << 20;
-
-/// The kinds of metadata. A record's key is a zero, its kind and its ID.
-#[derive(Clone, Copy)]
-pub(super) enum Record {
-    /// The entry format, and the last namespace that was taken. Its ID is zero.
-    Node = 0,
-    /// By group: the layout and the descriptor.
-    Descriptor = 1,
-    /// By group.
-    Progress = 2,
-    /// By child: the metadata that a split has detached.
-    Part = 3,
-    /// A layout whose items are being deleted. Its ID is an otherwise unused namespace.
-    Garbage = 4,
-}
-
-impl Record {
-    fn key(self, id: u64) -> Vec<u8> {
-        [&[0, self as u8][..], &id.to_be_bytes()].concat()
-    }
-
-    pub(super) fn id_of(key: &[u8]) -> u64 {
-        key.last_chunk().copied().map_or(0, u64::from_be_bytes)
-    }
-
-    fn put(self, id: u64, value: &impl Serialize) -> Change {
-        (self.key(id), Some(wire::encode(value)))
-    }
-
-    fn delete(self, id: u64) -> Change {
-        (self.key(id), None)
-    }
-}
 
 /// Opens the replicas of a node. Cheap to clone.
 #[derive(Clone)]

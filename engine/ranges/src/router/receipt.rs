@@ -87,7 +87,8 @@ impl Receipt {
     /// [can](is_verdict).
     pub(super) async fn reject(&self, link: &Link, error: StepError) -> Result<Verdict, Failure> {
         let encoding = self.fingerprint.map_or(Encoding::POSITIONAL, |_| Encoding::Named);
-        let route = Route { class: Class::of_input(encoding, 0, true), is_logged: true };
+        let route =
+            Route { class: Class::of_input(encoding == Encoding::Named, 0, true), is_logged: true };
         let mut key = self.key.clone();
         loop {
             let request: Typed<_> = match is_verdict(&error) {

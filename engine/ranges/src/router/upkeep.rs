@@ -8,7 +8,6 @@ use engine::{GroupId, NodeId, Op};
 
 use super::link::{Link, Route};
 use super::survey::{Answers, Survey};
-use crate::codec::Encoding;
 use crate::error::Failure;
 use crate::keys::{Space, first_path, parse_path};
 use crate::plant::Plant;
@@ -165,7 +164,7 @@ pub(super) async fn rewrite(link: &Link, group: GroupId) -> Result<(), Failure> 
     let Some(bounds) = RangeInfo::decode(&reply).and_then(|info| info.bounds) else {
         return Ok(());
     };
-    let route = Route { class: Class::of_input(Encoding::Named, 0, false), is_logged: true };
+    let route = Route { class: Class::of_input(true, 0, false), is_logged: true };
     for space in [Space::Timers, Space::Failures] {
         let mut next = Some(Bytes::from(first_path(bounds.start())));
         while let Some(path) = next {

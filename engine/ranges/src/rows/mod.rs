@@ -81,7 +81,8 @@ impl Interruption {
 }
 
 impl<'a> Rows<'a> {
-    /// Returns the bytes of a row. Those of a [stored](Rows::store) value are only good for copying.
+    /// Returns the bytes of a row. Those of a [stored](Rows::store) value are only good for
+    /// copying.
     pub fn get(&self, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         self.stored(name.as_ref()).map(unescape)
     }
@@ -118,8 +119,8 @@ impl<'a> Rows<'a> {
         self.changes.clear((start, end));
     }
 
-    /// Returns the value that [`Rows::store`] has written, perhaps with an earlier form of `T`. Bytes
-    /// that were [put](Rows::put) are read as postcard. The request fails with
+    /// Returns the value that [`Rows::store`] has written, perhaps with an earlier form of `T`.
+    /// Bytes that were [put](Rows::put) are read as postcard. The request fails with
     /// [`Malformed`](crate::Failure::Malformed) if the row does not decode as `T`.
     pub fn load<T: DeserializeOwned>(&self, name: impl AsRef<[u8]>) -> Option<T> {
         Some(self.decode(name.as_ref(), &self.stored(name.as_ref())?))

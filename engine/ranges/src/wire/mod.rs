@@ -35,7 +35,6 @@ pub(crate) use self::steps::{
     Attempt, CallerId, Conflict, Fault, Holder, Run, Step, StepError, StepKind, Verdict,
 };
 use crate::bounds::Bounds;
-use crate::codec::Encoding;
 use crate::keys::Space;
 use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX};
 
@@ -81,11 +80,10 @@ impl Class {
         Self { format, version, may_use_reserve }
     }
 
-    /// Returns the class of a request whose input has this encoding.
+    /// Returns the class of a request whose input is named or positional.
     #[inline]
-    pub(crate) fn of_input(encoding: Encoding, version: u8, may_use_reserve: bool) -> Self {
-        let format = if encoding == Encoding::Named { NAMED_FORMAT } else { FORMAT };
-        Self { format, version, may_use_reserve }
+    pub(crate) fn of_input(is_named: bool, version: u8, may_use_reserve: bool) -> Self {
+        Self { format: if is_named { NAMED_FORMAT } else { FORMAT }, version, may_use_reserve }
     }
 
     #[inline]

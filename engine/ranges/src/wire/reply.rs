@@ -88,7 +88,8 @@ from_response!(Decision {
     Response::Recorded(verdict) => Self::Recorded(Ok(verdict)),
     Response::Expired => Self::Recorded(Err(Failure::Expired)),
     Response::IdReused => {
-        Self::Recorded(Err(Failure::InvalidId("it was first used with other keys or commands".into())))
+        let cause = "it was first used with other keys or commands";
+        Self::Recorded(Err(Failure::InvalidId(cause.into())))
     },
 });
 

@@ -384,6 +384,6 @@ impl Cluster {
 fn unpack_early_reply(reply: engine::Bytes) -> engine::Bytes {
     let is_planted =
         engine::internal::plant_switch::is_enabled(&engine::plant::Plant::ReplyBeforeCommit);
-    let unpacked = ranges::plant::reply_of_write_set(&reply).filter(|_| is_planted);
+    let unpacked = ranges::bare::reply_of_write_set(&reply).filter(|_| is_planted);
     unpacked.map(engine::Bytes::copy_from_slice).unwrap_or(reply)
 }

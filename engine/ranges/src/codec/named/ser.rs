@@ -75,7 +75,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Sorts the pieces between `bounds`, which reach the end of `out`.
-fn sort(out: &mut Vec<u8>, bounds: &[usize]) {
+fn sort(out: &mut [u8], bounds: &[usize]) {
     let mut pieces = Vec::from_iter(bounds.array_windows().map(|&[start, end]| &out[start..end]));
     pieces.sort_unstable();
     let sorted = pieces.concat();

@@ -7,7 +7,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `database`, `snapshot` | Writes, syncs and flushes; reads |
-//! | `scan`, `empty_spans` | The live pairs of a span, and the cache that spares it the tombstones |
+//! | `scan`, `empty_spans` | The live pairs of a span, and the cache of spans without any |
 //! | `version`, `manifest` | The current memtables and tables, and the file that lists those |
 //! | `table`, `writer` | The library's files |
 //! | `recovery` | Opening the files |
