@@ -26,7 +26,9 @@ where
         let mut replace = |new| Some(std::mem::replace(sent.pointer_mut(pointer)?, new));
         let Some(original) = replace(Value::from("\0")) else { return false };
         let changed = strict::parse::<T>(sent.to_string().as_bytes(), options);
-        sent.pointer_mut(pointer).map(|field| *field = original);
+        if let Some(field) = sent.pointer_mut(pointer) {
+            *field = original;
+        }
         changed.and_then(serde_json::to_value).is_ok_and(|changed| changed == kept)
     };
     missing
